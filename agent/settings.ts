@@ -3,12 +3,12 @@
  * The descriptions also appear in `--help`, plugin.json and the manual; run `npm run docs` after a change.
  */
 
-import { readFileSync } from 'node:fs'
 import { isIP } from 'node:net'
 import { z } from 'zod'
 import { parseSocketAddress } from '../packet/socket-address.ts'
 import { damagedLine, decodeText, TextError } from '../text/decode.ts'
-import { hasCode } from '../text/error.ts'
+import { errorMessage, hasCode } from '../text/error.ts'
+import { readSmallFile } from '../text/input.ts'
 import { parseJson } from '../text/json.ts'
 import { closest, withoutInvisible } from '../text/typing.ts'
 import { isDnsProxyAddress } from '../topology/policy/dns-proxy.ts'
@@ -278,7 +278,8 @@ export function readSettings(env: Environment, file = settingsFile): Settings {
   if (result.success) return result.data
   const issue = result.error.issues[0]
   const key = String(issue?.path[0])
-  const given = secrets.includes(key) ? '' : `, not ${JSON.stringify(values[key])}`
+  const value = `${JSON.stringify(values[key])}`.replace(/^(.{200}).+/s, '$1...')
+  const given = secrets.includes(key) ? '' : `, not ${value}`
   throw new SettingsError(`setting ${key} (${variableOf(key)}): ${issue?.message}${given}`)
 }
 
@@ -369,10 +370,10 @@ function parseFile(file: string): object {
 
 function readText(file: string): string | undefined {
   try {
-    return decodeText(readFileSync(file))
+    return decodeText(readSmallFile(file))
   } catch (error) {
     if (hasCode(error, 'ENOENT')) return undefined
-    const remedy = hasCode(error, 'EACCES') ? 'permission denied; try sudo' : String(error)
+    const remedy = hasCode(error, 'EACCES') ? 'permission denied; try sudo' : errorMessage(error)
     throw new SettingsError(`${file} cannot be read: ${remedy}`, { cause: error })
   }
 }

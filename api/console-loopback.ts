@@ -16,6 +16,8 @@ const consoleRoutes = [
   '/console/container',
   '/console/preview',
   '/path',
+  '/policy/suggestion',
+  '/policy/project-suggestion',
   '/v1/transaction',
 ]
 

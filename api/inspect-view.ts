@@ -50,6 +50,8 @@ export interface EndpointSummary {
   readonly groups: readonly string[]
   /** The network policy. A missing list leaves its direction open. */
   readonly lists?: NonNullable<Endpoint['policy']>
+  /** The lists as they were written, if they refer to stored lists or are the host's default. */
+  readonly writtenLists?: NonNullable<Endpoint['writtenPolicy']>
 }
 
 /** A bridge, under the name of its Docker network. */

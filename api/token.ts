@@ -1,10 +1,11 @@
 /** Bearer tokens for the TCP listener, read from a file that only root can read. */
 
 import { createHash, timingSafeEqual } from 'node:crypto'
-import { readFileSync, statSync } from 'node:fs'
+import { statSync } from 'node:fs'
 import type { ErrorRequestHandler, RequestHandler } from 'express'
 import { decodeText } from '../text/decode.ts'
 import { errorMessage } from '../text/error.ts'
+import { readSmallFile } from '../text/input.ts'
 import { describeNonAscii, unquote } from '../text/typing.ts'
 import { ApiError } from './error.ts'
 
@@ -27,7 +28,7 @@ const limits = { tokens: 1024, lengthMin: 24, lengthMax: 512 } as const
 export function readTokens(path: string): readonly Token[] {
   const mode = modeOf(path) & 0o077
   if (mode !== 0) throw invalid(path, 'the file is accessible to other users; run chmod 600 on it')
-  const tokens = decodeText(readFileSync(path))
+  const tokens = decodeText(readSmallFile(path))
     .split(/\r\n?|\n/)
     .flatMap((line, at) => readLine(path, line.trim(), at + 1))
   if (tokens.length === 0)

@@ -1,6 +1,7 @@
 /** The path of the local agent's API socket, found without loading the slower settings validation. */
-import { readFileSync } from 'node:fs'
+
 import { decodeText } from '../text/decode.ts'
+import { readSmallFile } from '../text/input.ts'
 import { parseJson } from '../text/json.ts'
 
 type Environment = Readonly<Record<string, string | undefined>>
@@ -21,7 +22,7 @@ function runDirectory(env: Environment, file: string): string {
   const fromEnvironment = env.MIDONET_RUN_DIR
   if (fromEnvironment !== undefined && fromEnvironment !== '') return fromEnvironment
   try {
-    const text = decodeText(readFileSync(file))
+    const text = decodeText(readSmallFile(file))
     const settings = Object.entries(Object(parseJson(text, { lenient: true })))
     // The agent also accepts run_dir and MIDONET_RUN_DIR as spellings of this setting.
     const runDir = settings.find(([name]) => /^(midonet[_-])?run[_-]?dir$/i.test(name))?.[1]

@@ -1,9 +1,10 @@
 /** The client of the agent's API. It uses the local Unix socket, or TLS with a token. */
-import { readFileSync } from 'node:fs'
+
 import { Agent, type ClientRequest, type IncomingMessage, request } from 'node:http'
 import { createInterface } from 'node:readline'
 import { decodeText } from '../text/decode.ts'
 import { hasCode, readFailure } from '../text/error.ts'
+import { readSmallFile } from '../text/input.ts'
 import { describeNonAscii, unquote } from '../text/typing.ts'
 import { accessAdvice } from './agent-socket.ts'
 import { CliError } from './error.ts'
@@ -184,7 +185,7 @@ function urlOf(server: string, path: string): URL | undefined {
 
 function readOption(option: string, path: string): Buffer {
   try {
-    return readFileSync(path)
+    return readSmallFile(path)
   } catch (error) {
     throw new CliError('REFUSED', `cannot read ${option} ${path}: ${readFailure(error)}`)
   }

@@ -17,10 +17,18 @@ export interface JsonSettings {
 /** Parses JSON. @throws TextError with the line and the cause */
 export function parseJson(text: string, { lenient = false }: JsonSettings = {}): unknown {
   try {
-    return JSON.parse(text)
+    const value: unknown = JSON.parse(text)
+    // The callers walk a value by recursion.
+    if (!isDeeperThan(value, depthMax)) return value
   } catch {
-    return new JsonReader(text, lenient).read()
+    // The reader finds the line and the cause.
   }
+  return new JsonReader(text, lenient).read()
+}
+
+function isDeeperThan(value: unknown, levels: number): boolean {
+  if (typeof value !== 'object' || value === null) return false
+  return levels === 0 || Object.values(value).some((member) => isDeeperThan(member, levels - 1))
 }
 
 class JsonReader {
@@ -101,10 +109,12 @@ class JsonReader {
   }
 
   #string(): string {
-    const found = /"(?:[^"\\\n]|\\.)*"/y
-    found.lastIndex = this.#at
-    const [literal] = found.exec(this.#text) ?? []
-    if (literal === undefined) throw this.#error('a string has no closing "')
+    // A regular expression would overflow the stack on a long string.
+    let end = this.#at + 1
+    for (; this.#text.charAt(end) !== '"'; end += this.#text.charAt(end) === '\\' ? 2 : 1)
+      if (end >= this.#text.length || this.#text.charAt(end) === '\n')
+        throw this.#error('a string has no closing "')
+    const literal = this.#text.slice(this.#at, end + 1)
     try {
       const value: string = JSON.parse(literal)
       this.#at += literal.length

@@ -1,7 +1,6 @@
 /** The commands of `midonet cluster`. */
 
 import { statSync } from 'node:fs'
-import { text as readText } from 'node:stream/consumers'
 import { pipeline } from 'node:stream/promises'
 import type { Command } from 'commander'
 import type { TokenStatus } from '../../api/cluster.ts'
@@ -14,6 +13,7 @@ import { change, operate } from './cluster-client.ts'
 import { addEncryptCommand } from './cluster-encrypt.ts'
 import { addStatusCommand, probeTunnels } from './cluster-status.ts'
 import { CommandError } from './error.ts'
+import { readArgument } from './input.ts'
 
 const unitsMs: Readonly<Record<string, number>> = { s: 1e3, m: 6e4, h: 36e5, d: 864e5 }
 const addressHelp = 'Use this address of the host, or its address in this subnet'
@@ -57,7 +57,7 @@ export function addClusterCommands(program: Command): void {
     .option('--address <address>', `${addressHelp} (default: the one that reaches the cluster)`)
     .option('--advertise <address>', advertiseHelp)
     .action(async (word: string, { address, advertise }: Options) => {
-      const token = word === '-' ? await readText(process.stdin) : word
+      const token = word === '-' ? await readArgument(word) : word
       await change({ operation: 'join', token, address, advertise })
       await probeTunnels()
     })

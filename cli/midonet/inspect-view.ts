@@ -20,7 +20,7 @@ import type {
   PolicyRule,
   RecentConnections,
 } from '../../api/inspect-view.ts'
-import { duration } from '../../diagnostics/status/status.ts'
+import { duration } from '../../text/duration.ts'
 import { joinLines } from '../../text/escape.ts'
 import { table } from '../../text/table.ts'
 

@@ -95,7 +95,7 @@ agentCommand('console', program)
         .unref()
     else if (options.server === undefined)
       console.error(
-        `To connect from another computer, forward the port: ssh -L ${port}:127.0.0.1:${port} HOST`,
+        `To connect from another computer, forward the port:\n  ssh -L ${port}:127.0.0.1:${port} HOST`,
       )
   })
 

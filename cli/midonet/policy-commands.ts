@@ -2,6 +2,7 @@
 
 import type { Command } from 'commander'
 import type { PolicyInForce, ProjectSuggestion, Suggestion } from '../../api/policy.ts'
+import { formatProject, formatSuggestion, warningsOf } from '../../api/suggestion-text.ts'
 import { escapeControls } from '../../text/escape.ts'
 import type { Client } from '../client.ts'
 import { CliError } from '../error.ts'
@@ -9,7 +10,6 @@ import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-c
 import { addStoredListCommands } from './policy-lists.ts'
 import { formatPolicies, withoutReplicas } from './policy-view.ts'
 import { printNote, resolveName } from './resolve.ts'
-import { formatProject, formatSuggestion, warningsOf } from './suggestion-view.ts'
 import { compactWidth, printText, type WideOption, withWide } from './terminal.ts'
 
 interface PolicyOptions extends AgentOptions, WideOption {

@@ -2,8 +2,8 @@
  * The default output of `midonet status`: problems first, then the local networks and containers. On a terminal it
  * is shortened to fit 80x24 characters. diagnostics/status/status.ts formats `--verbose`.
  */
+
 import {
-  duration,
   type EndpointStatus,
   formatEncryption,
   formatFastPath,
@@ -16,6 +16,7 @@ import {
   networkRows,
   type Status,
 } from '../../diagnostics/status/status.ts'
+import { duration } from '../../text/duration.ts'
 import { joinLines } from '../../text/escape.ts'
 import { table } from '../../text/table.ts'
 

@@ -1,12 +1,9 @@
 /** `midonet store export` and `midonet store import`. */
 import { existsSync, statSync } from 'node:fs'
-import { readFile } from 'node:fs/promises'
-import { buffer } from 'node:stream/consumers'
 import { pipeline } from 'node:stream/promises'
 import type { Settings } from '../../agent/settings.ts'
 import { etcdAccessOf, openHostStore } from '../../cluster/host-store.ts'
-import { decodeText } from '../../text/decode.ts'
-import { errorMessage, readFailure } from '../../text/error.ts'
+import { errorMessage } from '../../text/error.ts'
 import { writeSecretFile } from '../../text/file.ts'
 import { StoreError } from '../../topology/error.ts'
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
@@ -14,6 +11,7 @@ import { importToEtcd } from '../../topology/store/etcd/import.ts'
 import { endpointsOf } from '../../topology/store/etcd/open.ts'
 import { countExported, exportText, importText } from '../../topology/store/transfer.ts'
 import { CommandError } from './error.ts'
+import { readArgument } from './input.ts'
 
 /** Requests an export from the local agent. */
 export type ExportFromAgent = () => Promise<string>
@@ -47,13 +45,9 @@ export function folderOf(url: string): string | undefined {
   return /^leveldb:(.+?)\/*$/.exec(url)?.[1]
 }
 
-/** Reads a file, or standard input for `-`. */
-export async function readTopology(file: string): Promise<string> {
-  try {
-    return decodeText(await (file === '-' ? buffer(process.stdin) : readFile(file)))
-  } catch (error) {
-    throw new CommandError(`cannot read ${file}: ${readFailure(error)}`)
-  }
+/** Reads a file, or standard input for `-`. The limit is just below the longest string of Node.js. */
+export function readTopology(file: string): Promise<string> {
+  return readArgument(file, 500)
 }
 
 /** Writes an export to a file that only its owner can read, or to standard output for `-`. */

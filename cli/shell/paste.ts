@@ -5,6 +5,8 @@
 import { createInterface } from 'node:readline'
 import { Readable } from 'node:stream'
 import { decodePieces } from '../../text/decode.ts'
+import { InputSizeError } from '../../text/input.ts'
+import { CliError } from '../error.ts'
 import { splitWords } from '../words.ts'
 import { verbWords } from './parse.ts'
 
@@ -52,11 +54,30 @@ export interface ScriptLine {
   readonly text: string
 }
 
-/** Yields the logical lines of a script as they arrive. */
+const lineMebibytes = 4
+
+/** Passes text on, and fails before a line without an end fills the memory. */
+async function* limitLines(pieces: AsyncIterable<string>): AsyncGenerator<string> {
+  let length = 0
+  for await (const piece of pieces) {
+    length = /[\r\n]/.test(piece) ? 0 : length + piece.length
+    if (length > lineMebibytes * 2 ** 20)
+      throw new CliError(
+        'REFUSED',
+        `a line is too long: ${new InputSizeError(lineMebibytes).message}`,
+      )
+    yield piece
+  }
+}
+
+/** Yields the logical lines of a script as they arrive. @throws CliError */
 export async function* readScript(
   input: AsyncIterable<Uint8Array | string>,
 ): AsyncGenerator<ScriptLine> {
-  const lines = createInterface({ input: Readable.from(decodePieces(input)), crlfDelay: Infinity })
+  const lines = createInterface({
+    input: Readable.from(limitLines(decodePieces(input))),
+    crlfDelay: Infinity,
+  })
   let number = 0
   let begun = ''
   let hasPrompts = false

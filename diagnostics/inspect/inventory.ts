@@ -200,6 +200,7 @@ function listContainers(
       portMappings,
       groups: endpoint?.securityGroups ?? [],
       ...(endpoint?.policy !== undefined && { lists: endpoint.policy }),
+      ...(endpoint?.writtenPolicy !== undefined && { writtenLists: endpoint.writtenPolicy }),
     }
     const container = endpoint
       ? {

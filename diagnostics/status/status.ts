@@ -6,6 +6,7 @@ import type { ClusterSummary } from '../../cluster/verdict.ts'
 import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
 import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
 import type { DnsForwarderStatus } from '../../policy/dns/forwarder/feature.ts'
+import { duration } from '../../text/duration.ts'
 import { joinLines } from '../../text/escape.ts'
 import { type FlowStateCause, flowStateText } from '../../text/problem/balancer.ts'
 import type { ProblemDetail } from '../../text/problem/index.ts'
@@ -379,11 +380,4 @@ function words(name: string): string {
 
 function short(id: string): string {
   return id.length > 12 && /^[0-9a-f]+$/.test(id) ? id.slice(0, 12) : id
-}
-
-/** Formats a duration in seconds, minutes or hours. */
-export function duration(seconds: number): string {
-  if (seconds < 120) return `${Math.floor(seconds)} s`
-  if (seconds < 7200) return `${Math.floor(seconds / 60)} min`
-  return `${Math.floor(seconds / 3600)} h`
 }

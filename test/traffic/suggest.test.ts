@@ -13,8 +13,8 @@ import {
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
+import { formatProject, formatSuggestion, warningsOf } from '../../api/suggestion-text.ts'
 import { formatPolicies } from '../../cli/midonet/policy-view.ts'
-import { formatProject, formatSuggestion, warningsOf } from '../../cli/midonet/suggestion-view.ts'
 import { listedServiceOf } from '../../driver/container/name-patterns.ts'
 import { readContainer } from '../../driver/container/record.ts'
 import { ensurePeerGroup } from '../../driver/model/policy/peers.ts'
@@ -372,7 +372,7 @@ test('a container on another host is a peer, but gets no lists', async (t) => {
   host.connect('2', '4', 80)
   const { services, notes } = await host.suggest()
   t.like(services, [{ egress: ['remote:80'] }, { ingress: ['remote:5432'] }])
-  t.deepEqual([services.length, notes.map(({ code }) => code)], [2, ['one-host']])
+  t.deepEqual([services.length, notes.map(({ code }) => code)], [2, ['one-host', 'runs-elsewhere']])
 })
 
 test('the VIP of a Swarm service has its name, and hairpin NAT does not hide the client', async (t) => {

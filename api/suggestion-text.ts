@@ -1,8 +1,8 @@
-/** The Compose files that `midonet policy suggest` prints. */
-import type { ProjectSuggestion, SuggestedService, Suggestion } from '../../api/policy.ts'
-import { duration } from '../../diagnostics/status/status.ts'
-import { joinLines } from '../../text/escape.ts'
-import { policyOptionNames } from '../../text/option-names.ts'
+/** The Compose files that `midonet policy suggest` prints, and that the console shows. */
+import { duration } from '../text/duration.ts'
+import { joinLines } from '../text/escape.ts'
+import { policyOptionNames } from '../text/option-names.ts'
+import type { ProjectSuggestion, SuggestedService, Suggestion } from './policy.ts'
 
 type Service = Omit<SuggestedService, 'driverOpts'>
 
@@ -104,7 +104,7 @@ function mappingOf(values: Readonly<Record<string, string>>, indent: number): re
 }
 
 /** Quotes a text unless both YAML 1.1 and 1.2 read it as that string. */
-function scalar(text: string): string {
+export function scalar(text: string): string {
   const isPlain = /^[a-z][\w.:@/ -]*$/i.test(text) && !/:( |$)/.test(text)
   const isKeyword = /^(y|n|yes|no|on|off|true|false|null|e\d+)$/i.test(text)
   return isPlain && !isKeyword ? text : quoted(text)
