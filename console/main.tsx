@@ -1,8 +1,9 @@
 /** The console's entry point: navigation, sign-in and the current page. */
 import { render } from 'preact'
-import { useEffect } from 'preact/hooks'
+import { useEffect, useState } from 'preact/hooks'
 import { change, linkTo, useAddress } from './address.ts'
 import { hasToken, storeToken, useView } from './agent.ts'
+import { startLayouts } from './map/layout.ts'
 import { Balancers } from './page/balancers.tsx'
 import { Container } from './page/container.tsx'
 import { Flows } from './page/flows.tsx'
@@ -34,7 +35,10 @@ function App() {
   const { view, error } = useView(isPaused)
   const [, section, SectionPage] = pages.find(([id]) => id === page) ?? pages[0]
   const [title, Page] = page === 'container' ? [query.name, Container] : [section, SectionPage]
+  const [hasMenu, setMenu] = useState(false)
   useEffect(() => {
+    setMenu(false)
+    if (Page === NetworkMap) startLayouts()
     document.title = `${title} · MidoNet`
     scrollTo(0, 0)
   }, [title])
@@ -43,6 +47,14 @@ function App() {
     <>
       <header>
         <strong>MidoNet</strong>
+        <button
+          type="button"
+          class="toggle"
+          aria-expanded={hasMenu}
+          onClick={() => setMenu(!hasMenu)}
+        >
+          Menu
+        </button>
         <nav>
           {pages.map(([id, name, Target]) => (
             <a key={id} href={linkTo(id)} aria-current={Page === Target && 'page'}>

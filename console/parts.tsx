@@ -1,7 +1,7 @@
 /** The components that several pages share. */
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
-import { change } from './address.ts'
+import { change, type Query } from './address.ts'
 
 /** The number of rows shown initially and added by "Show more". Rows are much taller on a phone. */
 const pageSize = matchMedia('(max-width: 47rem)').matches ? 15 : 50
@@ -18,6 +18,45 @@ export function matcher(filter = ''): (...texts: readonly unknown[]) => boolean 
     const text = words.length === 0 ? '' : texts.join(' ').toLowerCase()
     return words.every((word) => text.includes(word))
   }
+}
+
+/** The title of a page with its filters. On a phone, a button shows them. */
+export function Toolbar({
+  title,
+  query,
+  children,
+}: {
+  title: string
+  query: Query
+  children: ComponentChildren
+}) {
+  const [isOpen, setOpen] = useState(false)
+  const { length } = [query.filter, query.verdict, query.network].filter(Boolean)
+  return (
+    <div class="fields toolbar">
+      <h1>{title}</h1>
+      <button type="button" class="toggle" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
+        Filters{length > 0 && ` (${length})`}
+      </button>
+      {children}
+    </div>
+  )
+}
+
+/** A button that copies a text. `what` distinguishes it for a screen reader. */
+export function Copy({ text, what }: { text: string; what: string }) {
+  const [result, setResult] = useState({ text: '', label: '' })
+  const copy = () =>
+    navigator.clipboard.writeText(text).then(
+      () => setResult({ text, label: 'Copied' }),
+      () => setResult({ text, label: 'Select the text to copy it' }),
+    )
+  const label = result.text === text ? result.label : 'Copy'
+  return (
+    <button type="button" aria-label={`${label}: ${what}`} aria-live="polite" onClick={copy}>
+      {label}
+    </button>
+  )
 }
 
 /** A search field that is bound to the `filter` query parameter. */

@@ -1,120 +1,72 @@
-/** The policies of the services, each with the traffic that its entries have allowed and that it has denied. */
+/** The policies of the services, each with the traffic that its entries have allowed. */
 import type { TopologyView } from '../api/console-view.ts'
-import type { Connection, ContainerRef, EndpointSummary, Peer } from '../api/inspect-view.ts'
+import type { Connection, ContainerRef } from '../api/inspect-view.ts'
 import { groupBy } from '../topology/group-by.ts'
-import { containerFinder, endpointFinder } from './map/traffic-graph.ts'
-import { missingEntries } from './missing-entries.ts'
+import { type Direction, directions } from '../topology/policy/entry.ts'
+import { endpointFinder } from './peers.ts'
 
 /** The use of one list. */
 export interface ListUse {
-  readonly direction: 'ingress' | 'egress'
-  /** Each entry with the peers that it has let pass. */
-  readonly entries: readonly {
-    readonly entry: string
-    readonly peers: readonly string[]
-    readonly packets: number
-  }[]
-  /** The entries that would allow what the list has denied. */
-  readonly missing: readonly {
-    readonly entry: string
-    /** The services at the other end whose lists deny the same connections. */
-    readonly alsoDeniedBy: readonly string[]
-  }[]
+  readonly direction: Direction
+  readonly entries: readonly { readonly entry: string; readonly packets: number }[]
 }
 
-/** The replicas of a service that have the same lists on one network. */
+/** The replicas of a service that have the same lists. A label gives them to all their networks. */
 export interface ServicePolicy {
+  readonly key: string
   readonly name: string
-  readonly network: string
+  readonly project: string | undefined
+  readonly networks: readonly string[]
   readonly containers: readonly ContainerRef[]
   readonly observes: boolean
   readonly lists: readonly ListUse[]
 }
 
-const packetsOf = (all: readonly Connection[]) => all.reduce((sum, { packets }) => sum + packets, 0)
-
-/** Lists the policies by name. */
+/** Lists the policies by project and name. */
 export function servicePolicies(
   topology: TopologyView,
   connections: readonly Connection[],
 ): readonly ServicePolicy[] {
   const endpointOf = endpointFinder(topology)
-  const containerOf = containerFinder(topology)
-  const nameOf = (peer: Peer, address: string, dnsName?: string) => {
-    if (peer.type === 'container') return containerOf(peer)?.service ?? peer.name
-    if (peer.type === 'host') return 'host'
-    return (
-      dnsName ?? (address === '' ? peer.name : address.includes(':') ? `[${address}]` : address)
-    )
-  }
-  const traffic = {
-    ingress: groupBy(connections, ({ server, dst }) => endpointOf(server, dst)?.id ?? ''),
-    egress: groupBy(connections, ({ client, src }) => endpointOf(client, src)?.id ?? ''),
-  }
-  const useOf = (
-    direction: ListUse['direction'],
-    list: readonly string[],
-    endpoints: readonly EndpointSummary[],
-  ) => {
-    const own = endpoints.flatMap(({ id }) => traffic[direction].get(id) ?? [])
-    const peerOf = (one: Connection) =>
-      direction === 'ingress'
-        ? nameOf(one.client, one.src)
-        : nameOf(one.server, one.dst, one.dnsNames?.[0])
-    const entries = list.map((entry) => {
-      const allowed = own.filter(({ allowingEntries }) =>
-        allowingEntries?.some((used) => used.direction === direction && used.entry === entry),
-      )
-      return { entry, peers: [...new Set(allowed.map(peerOf))].sort(), packets: packetsOf(allowed) }
-    })
-    const subject = { topology, containerOf, direction, list }
-    const byBoth = own
-      .filter(({ deniedBy }) => deniedBy?.length === 2)
-      .map((connection) => ({
-        peer: peerOf(connection),
-        needed: missingEntries(subject, [connection]),
-      }))
-    const missing = missingEntries(subject, own).map((entry) => {
-      const peers = byBoth.flatMap(({ peer, needed }) => (needed.includes(entry) ? peer : []))
-      return { entry, alsoDeniedBy: [...new Set(peers)] }
-    })
-    return { direction, entries, missing }
-  }
-  return groupReplicas(topology, useOf)
-}
-
-function groupReplicas(
-  topology: TopologyView,
-  useOf: (
-    direction: ListUse['direction'],
-    list: readonly string[],
-    endpoints: readonly EndpointSummary[],
-  ) => ListUse,
-): readonly ServicePolicy[] {
-  const attached = topology.containers.flatMap(({ endpoints, ...container }) =>
-    endpoints.flatMap((endpoint) => (endpoint.lists ? { ...container, endpoint } : [])),
+  const packets = new Map<string, number>()
+  for (const { client, src, server, dst, allowingEntries = [], packets: count } of connections)
+    for (const { direction, entry } of allowingEntries) {
+      const endpoint = direction === 'egress' ? endpointOf(client, src) : endpointOf(server, dst)
+      const key = `${endpoint?.id} ${direction} ${entry}`
+      packets.set(key, (packets.get(key) ?? 0) + count)
+    }
+  const attached = topology.containers.flatMap((container) =>
+    container.endpoints.flatMap(({ lists, network }) =>
+      lists ? { container, lists, network } : [],
+    ),
   )
-  const groups = groupBy(attached, ({ name, service, project, endpoint }) =>
-    JSON.stringify([project, service ?? name, endpoint.bridge, endpoint.lists]),
+  const groups = groupBy(attached, ({ container: { name, service, project }, lists }) =>
+    JSON.stringify([project, service ?? name, lists]),
   )
-  return [...groups.values()]
-    .flatMap((members) =>
-      members.slice(0, 1).map(({ name, service, endpoint: { network, lists } }) => ({
+  return [...groups]
+    .sort(([a], [b]) => a.localeCompare(b))
+    .flatMap(([key, members]) => {
+      const containers = [...new Set(members.map(({ container }) => container))]
+      // An external entry is also in force on the other networks of its container.
+      const endpoints = containers.flatMap((container) => container.endpoints)
+      const useOf = (direction: Direction, entry: string) => ({
+        entry,
+        packets: endpoints.reduce(
+          (sum, { id }) => sum + (packets.get(`${id} ${direction} ${entry}`) ?? 0),
+          0,
+        ),
+      })
+      return members.slice(0, 1).map(({ container: { name, service, project }, lists }) => ({
+        key,
         name: service ?? name,
-        network,
-        containers: members.map(({ name, host }) => ({ name, host })),
-        observes: lists?.observes === true,
-        lists: (['ingress', 'egress'] as const).flatMap((direction) => {
-          const list = lists?.[direction]
-          return list
-            ? useOf(
-                direction,
-                list,
-                members.map(({ endpoint }) => endpoint),
-              )
-            : []
+        project,
+        networks: [...new Set(members.map(({ network }) => network))],
+        containers,
+        observes: lists.observes === true,
+        lists: directions.flatMap((direction) => {
+          const entries = lists[direction]?.map((entry) => useOf(direction, entry))
+          return entries ? { direction, entries } : []
         }),
-      })),
-    )
-    .sort((a, b) => a.network.localeCompare(b.network) || a.name.localeCompare(b.name))
+      }))
+    })
 }

@@ -6,7 +6,7 @@ import { about, bundled, project, sourceDate } from './project.ts'
 import { nodeRelease } from './source.ts'
 
 /** Vite bundles these into the console, so they are not among the production packages. */
-const ofConsole = '#preact, [name^="@dagrejs/"]'
+const ofConsole = '#preact, #elkjs, [name^="tldts-"]'
 
 /** An npm package. */
 export interface Package {

@@ -1,113 +1,113 @@
-/** The layout of a directed graph in layers, with curves that pass between the boxes. */
-import { graphlib, layout } from '@dagrejs/dagre'
+/** The layout of a graph in layers. The Eclipse Layout Kernel computes it in a worker. */
+import Elk, { type ELK, type ElkNode } from 'elkjs/lib/elk-api.js'
+import workerUrl from 'elkjs/lib/elk-worker.min.js?url'
+import { edgeId, type GraphData } from './model.ts'
+import { box, type Point, type Rectangle, type Size, sizeOf } from './shapes.ts'
 
-/** The size of a box or label in pixels. */
-export interface Size {
-  readonly width: number
-  readonly height: number
-}
-
-/** A box or label with the position of its center. */
-export interface Placed extends Size {
-  readonly x: number
-  readonly y: number
-}
-
-/** The input of the layout. An edge connects two boxes, given by index. */
-export interface Shapes {
-  readonly boxes: readonly Size[]
-  readonly edges: readonly (Size & { readonly from: number; readonly to: number })[]
-}
-
-/** The result of the layout, in the order of the input. */
+/** The places of boxes and the SVG paths of edges, by id. */
 export interface Layout extends Size {
-  readonly boxes: readonly Placed[]
-  readonly edges: readonly { readonly label: Placed; readonly path: string }[]
+  readonly boxes: ReadonlyMap<string, Rectangle>
+  readonly paths: ReadonlyMap<string, string>
 }
 
-/** A position along the direction of the layers, and across it. */
-type Point = readonly [along: number, across: number]
+const cornerRadius = 7
 
-/** Places the boxes in layers from left to right, or from top to bottom. */
-export function layOut(shapes: Shapes, isVertical: boolean): Layout {
-  const graph = new graphlib.Graph({ multigraph: true }).setGraph({
-    rankdir: isVertical ? 'TB' : 'LR',
-    nodesep: 16,
-    edgesep: 8,
-    ranksep: 72,
-    marginx: 3,
-    marginy: 3,
+let engine: { readonly elk: ELK; readonly failure: Promise<never> } | undefined
+
+/** Starts the worker, unless it is running. It needs some time before its first layout. */
+export function startLayouts(): NonNullable<typeof engine> {
+  if (engine !== undefined) return engine
+  const worker = new Worker(workerUrl)
+  const failure = new Promise<never>((_, reject) => {
+    worker.onerror = () => reject(new Error('its program could not be loaded'))
   })
-  const names = shapes.edges.map(({ from, to }, at) => ({
-    v: `${from}`,
-    w: `${to}`,
-    name: `${at}`,
-  }))
-  for (const [at, size] of shapes.boxes.entries()) graph.setNode(`${at}`, { ...size })
-  for (const [at, name] of names.entries())
-    graph.setEdge(name, { ...shapes.edges[at], labelpos: 'c' })
-  // The topology is close to a tree, so its boxes can stay in the order of their names.
-  layout(graph, { disableOptimalOrderHeuristic: shapes.edges.every(({ width }) => width === 0) })
-  const boxes: readonly Placed[] = shapes.boxes.map((_, at) => graph.node(`${at}`))
-  const labels: readonly (Placed & { points: Placed[] })[] = names.map((name) => graph.edge(name))
-  const pointOf = ({ x, y }: Placed): Point => (isVertical ? [y, x] : [x, y])
-  const sizeOf = ({ width, height }: Size): Point =>
-    isVertical ? [height, width] : [width, height]
-  const depths = new Map<number, number>()
-  for (const one of [...boxes, ...labels]) {
-    const layer = Math.round(pointOf(one)[0])
-    depths.set(layer, Math.max(depths.get(layer) ?? 0, sizeOf(one)[0]))
-  }
-  const routes = names.map(({ v, w }, at) => {
-    const from: Placed = graph.node(v)
-    const to: Placed = graph.node(w)
-    const via = (labels[at]?.points.slice(1, -1) ?? []).map(pointOf)
-    const sign = Math.sign(pointOf(to)[0] - pointOf(from)[0])
-    const ends = [
-      { box: from, side: sign, toward: via[0]?.[1] ?? 0 },
-      { box: to, side: -sign, toward: via.at(-1)?.[1] ?? 0 },
-    ]
-    return { via, sign, ends }
-  })
-  // The edges on one side of a box are spread over that side, in an order in which they do not cross.
-  const allEnds = routes.flatMap(({ ends }) => ends).sort((a, b) => a.toward - b.toward)
-  const anchorOf = (end: (typeof allEnds)[number]): Point => {
-    const siblings = allEnds.filter(({ box, side }) => box === end.box && side === end.side)
-    const [along, across] = pointOf(end.box)
-    const [depth, breadth] = sizeOf(end.box)
-    const step = Math.min(14, (breadth - 12) / siblings.length)
-    const offset = (siblings.indexOf(end) - (siblings.length - 1) / 2) * step
-    return [along + (end.side * depth) / 2, across + offset]
-  }
-  const edges = routes.map(({ via, sign, ends }, at) => {
-    const [start = [0, 0], end = [0, 0]] = ends.map(anchorOf)
-    const [first = 0, last = 0] = ends.map(({ box }) => pointOf(box)[0])
-    // A curve crosses each layer in a straight line, and bends only in the gaps between layers.
-    const half = (along: number) => (sign * (depths.get(Math.round(along)) ?? 0)) / 2
-    const points: Point[] = [
-      start,
-      [first + half(first), start[1]],
-      ...via.flatMap(([along, across]): Point[] => [
-        [along - half(along), across],
-        [along + half(along), across],
-      ]),
-      [last - half(last) - sign * 8, end[1]],
-      end,
-    ]
-    return { label: graph.edge(names[at] ?? { v: '', w: '' }), path: pathOf(points, isVertical) }
-  })
-  const { width = 0, height = 0 } = graph.graph()
-  return { width, height, boxes, edges }
+  // The next layout reports the failure.
+  failure.catch(() => {})
+  engine = { elk: new Elk({ workerFactory: () => worker }), failure }
+  return engine
 }
 
-function pathOf(points: readonly Point[], isVertical: boolean): string {
-  const text = (along: number, across: number) =>
-    (isVertical ? [across, along] : [along, across]).map(Math.round).join(' ')
-  const parts = points.map(([along, across], at) => {
-    const before = points[at - 1]
-    if (before === undefined) return `M${text(along, across)}`
-    const middle = (before[0] + along) / 2
-    return `C${text(middle, before[1])} ${text(middle, across)} ${text(along, across)}`
+/** Places the boxes in layers. `gap` is the least distance between two layers. */
+export async function layOut(
+  graph: GraphData,
+  direction: 'RIGHT' | 'DOWN',
+  gap: number,
+): Promise<Layout> {
+  const shared = {
+    'elk.spacing.nodeNode': '12',
+    'elk.spacing.edgeNode': '8',
+    'elk.spacing.edgeEdge': '6',
+    'elk.layered.spacing.nodeNodeBetweenLayers': `${gap}`,
+    'elk.layered.spacing.edgeNodeBetweenLayers': `${gap / 2}`,
+    'elk.layered.spacing.edgeEdgeBetweenLayers': `${Math.max(6, gap / 6)}`,
+    'elk.layered.nodePlacement.strategy':
+      graph.nodes.length > 50 ? 'BRANDES_KOEPF' : 'NETWORK_SIMPLEX',
+  }
+  const childrenOf = (frame: string | undefined): ElkNode[] =>
+    graph.nodes
+      .filter(({ parent }) => parent === frame)
+      .map((node) => {
+        if (node.kind !== 'frame') return { id: node.id, ...sizeOf(node) }
+        const { width, height } = sizeOf(node)
+        const layoutOptions = {
+          ...shared,
+          'elk.padding': `[top=${box.titleHeight},left=12,bottom=12,right=12]`,
+          'elk.nodeSize.constraints': 'MINIMUM_SIZE',
+          // The engine applies this size before it turns a vertical layout.
+          'elk.nodeSize.minimum':
+            direction === 'RIGHT' ? `(${width},${height})` : `(${height},${width})`,
+        }
+        return { id: node.id, layoutOptions, children: childrenOf(node.id) }
+      })
+  const hasFrames = graph.nodes.some(({ kind }) => kind === 'frame')
+  const { elk, failure } = startLayouts()
+  const root: ElkNode = {
+    id: 'root',
+    layoutOptions: {
+      ...shared,
+      'elk.direction': direction,
+      // Only a flat layout packs the parts that no edge connects.
+      'elk.hierarchyHandling': hasFrames ? 'INCLUDE_CHILDREN' : 'SEPARATE_CHILDREN',
+      'elk.aspectRatio': '2',
+      'elk.padding': '[top=6,left=6,bottom=6,right=6]',
+      'elk.json.shapeCoords': 'ROOT',
+      'elk.json.edgeCoords': 'ROOT',
+    },
+    children: childrenOf(undefined),
+    edges: graph.edges.map((edge) => ({
+      id: edgeId(edge),
+      sources: [edge.from],
+      targets: [edge.to],
+    })),
+  }
+  return layoutOf(await Promise.race([elk.layout(root), failure]))
+}
+
+function layoutOf({ width = 0, height = 0, children = [], edges = [] }: ElkNode): Layout {
+  const boxes = children
+    .flatMap((child) => [child, ...(child.children ?? [])])
+    .map(({ id, x = 0, y = 0, width = 0, height = 0 }) => [id, { x, y, width, height }] as const)
+  const paths = edges.map(({ id, sections = [] }) => {
+    const points = sections.flatMap(({ startPoint, bendPoints = [], endPoint }) => [
+      startPoint,
+      ...bendPoints,
+      endPoint,
+    ])
+    return [id, roundedPath(points)] as const
+  })
+  return { width, height, boxes: new Map(boxes), paths: new Map(paths) }
+}
+
+function roundedPath(points: readonly Point[]): string {
+  const toward = (from: Point, to: Point) => {
+    const share = Math.min(0.5, cornerRadius / Math.hypot(to.x - from.x, to.y - from.y))
+    return `${from.x + (to.x - from.x) * share} ${from.y + (to.y - from.y) * share}`
+  }
+  const parts = points.map((point, at) => {
+    const [before, after] = [points[at - 1], points[at + 1]]
+    if (before === undefined || after === undefined)
+      return `${before ? 'L' : 'M'}${point.x} ${point.y}`
+    return `L${toward(point, before)}Q${point.x} ${point.y} ${toward(point, after)}`
   })
   return parts.join('')
 }

@@ -4,11 +4,14 @@ import type { NetworkSummary } from '../../api/inspect-view.ts'
 import { linkTo, type Query } from '../address.ts'
 import { containerLink } from '../links.tsx'
 import { counted } from '../parts.tsx'
-import type { GraphData, Node } from './graph.tsx'
+import type { GraphData, Node as GraphNode } from './model.ts'
+
+/** A box with one fixed note. */
+type Node = Pick<GraphNode, 'id' | 'name' | 'kind' | 'link'> & { readonly note: string }
 
 /** The number of boxes of one kind that are attached to a box. One more box represents the rest. */
 const drawnMax = 10
-const outside = { id: 'outside', name: 'Outside', note: 'through the host', kind: 'outside' }
+const outside: Node = { id: 'outside', name: 'Outside', note: 'through the host', kind: 'outside' }
 
 /** Builds the graph around the network or container that the query selects, or else of all networks. */
 export function topologyGraph(topology: TopologyView, query: Query): GraphData {
@@ -35,7 +38,7 @@ export function topologyGraph(topology: TopologyView, query: Query): GraphData {
   const shown = selected.slice(0, drawnMax)
   for (const one of few(selected.map(boxOf), 'network', '')) nodes.set(one.id, one)
   for (const network of shown) {
-    const attached = members.flatMap((one) => {
+    const attached = members.flatMap((one): Node | [] => {
       const endpoint = one.endpoints.find(({ bridge }) => bridge === network.id)
       const address = one.endpoints.length === 1 ? endpoint?.addresses[0] : undefined
       const note = `${address ?? ''} on ${one.host}`.trim()
@@ -51,7 +54,7 @@ export function topologyGraph(topology: TopologyView, query: Query): GraphData {
         boxOf(network),
       )
     for (const { id, name } of network.routers) {
-      const router = { id: `router ${id}`, name, note: 'router', kind: 'device' }
+      const router: Node = { id: `router ${id}`, name, note: 'router', kind: 'device' }
       connect(boxOf(network), router)
       if (network.egress.length > 0) connect(router, outside)
       const others = networks.filter(
@@ -60,12 +63,17 @@ export function topologyGraph(topology: TopologyView, query: Query): GraphData {
       for (const one of few(others.map(boxOf), 'network', name)) connect(router, one)
     }
   }
-  return { nodes: [...nodes.values()], edges: [...edges.values()] }
+  const boxes = [...nodes.values()].map(({ note: text, ...node }) => ({
+    ...node,
+    notes: [{ text }],
+    noteLength: text.length,
+  }))
+  return { nodes: boxes, edges: [...edges.values()] }
 }
 
 function few(all: readonly Node[], noun: string, filter: string, most = drawnMax): readonly Node[] {
   if (all.length <= most) return all
-  const rest = {
+  const rest: Node = {
     id: `${noun} ${filter}`,
     name: counted(all.length - most, `more ${noun}`),
     note: 'show the list',

@@ -1,307 +1,219 @@
-/**
- * The graph of who connects to whom. To stay readable, it combines containers into services, then into networks,
- * and finally leaves out the allowed connections with the fewest packets.
- */
-import type { TopologyView } from '../../api/console-view.ts'
-import { dnsNamesText, serviceText, verdictText } from '../../api/inspect-text.ts'
-import type { Connection, ContainerRef, ContainerSummary, Peer } from '../../api/inspect-view.ts'
+/** The graph of who connects to whom. To stay readable, it collapses applications and domains into single boxes. */
+import { serviceText, verdictText } from '../../api/inspect-text.ts'
+import type { Connection } from '../../api/inspect-view.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { linkTo, type Query } from '../address.ts'
-import { containerLink } from '../links.tsx'
 import { counted } from '../parts.tsx'
 import { styleOf } from '../traffic.tsx'
-import type { Edge, GraphData, Node } from './graph.tsx'
+import type { Drawable } from './arrangement.ts'
+import { type Edge, edgeId, type GraphData, type Node, type Note } from './model.ts'
+import type { Link, Unit } from './units.ts'
 
 const limits = {
   nodes: 120,
   edges: 240,
-  ports: 3,
-  /** Up to this number of arrows, each container has its own box. */
-  detailedEdges: 16,
-  /** A container chooses the names that it looks up, so further names share one box. */
-  dnsNames: 40,
+  /** A container chooses the names that it looks up, so further domains share one box. */
+  domains: 40,
+  fewDomains: 4,
+  /** The height of the window that a domain needs. */
+  rowHeight: 48,
 } as const
 
-/** Takes the place of the verdict on the line from a load balancer to a member. */
-const membership = 'member'
+const otherDomains: Unit = { id: 'domains', name: 'Other domains', kind: 'outside' }
 
-/** The units that a box can represent. */
-export const units = ['container', 'service', 'network'] as const
-type Unit = (typeof units)[number]
+/** The applications that show their services, and the ids of the domains that share a box. */
+export interface Form {
+  readonly open: readonly string[]
+  readonly merged: ReadonlySet<string>
+}
 
-/** The graph, the unit of its boxes, and the number of flows that it leaves out. */
+/** The graph with what its boxes stand for. */
 export interface TrafficGraph extends GraphData {
-  readonly unit: Unit
-  readonly omitted: number
+  readonly units: ReadonlyMap<string, Unit>
+  /** The links between the boxes. */
+  readonly links: readonly Link[]
+  /** The number of flows and of boxes that exceed the limits. */
+  readonly omitted: { readonly flows: number; readonly boxes: number }
 }
 
-/** The box that represents a peer. */
-interface End {
-  readonly id: string
-  /** The peer's identity among the peers of that box. */
-  readonly member: string
-  /** The text that selects the box's flows. */
-  readonly filter: string
-  /** Describes the box, given the number of peers in it. */
-  readonly describe: (count: number) => Omit<Node, 'id'>
+/** What a map shows. `services` are drawn even without a link. */
+export interface Traffic {
+  readonly links: readonly Link[]
+  readonly services: readonly Unit[]
+  readonly query: Query
 }
 
-/** The flows between two boxes that have the same verdict. */
-type Bundle = readonly { readonly from: End; readonly to: End; readonly flow: Connection }[]
+const isDenied = ({ flow }: Link) => flow !== undefined && flow.verdict !== 'passed'
+const byId = (a: Unit, b: Unit) => (a.id < b.id ? -1 : 1)
 
-/** Returns the key of a container. */
-export function keyOf({ name, host }: ContainerRef): string {
-  return `${name}\n${host}`
+function distinct(units: readonly Unit[]): readonly Unit[] {
+  return [...new Map(units.map((unit) => [unit.id, unit])).values()]
 }
 
-/** Returns a function that finds the endpoint that a peer used. */
-export function endpointFinder(topology: TopologyView) {
-  const containerOf = containerFinder(topology)
-  return (peer: Peer, address: string) => {
-    const endpoints = containerOf(peer)?.endpoints
-    return endpoints?.find(({ addresses }) => addresses.includes(address)) ?? endpoints?.[0]
-  }
-}
-
-/** Returns a function that finds the running container of a peer. */
-export function containerFinder({ containers }: TopologyView) {
-  const byKey = new Map(containers.map((container) => [keyOf(container), container]))
-  return (peer: Peer) => (peer.type === 'container' ? byKey.get(keyOf(peer)) : undefined)
-}
-
-/** Builds the graph with the unit that `query.by` selects, or else with the smallest unit that fits. */
-export function trafficGraph(
-  topology: TopologyView,
-  connections: readonly Connection[],
-  query: Query,
-): TrafficGraph {
-  const endpointOf = endpointFinder(topology)
-  const containerOf = containerFinder(topology)
-  const memberships = membershipsOf(topology, connections).filter(
-    ({ to }) => !query.container || to === query.container,
-  )
-  const bundle = (unit: Unit) => {
-    const endOf = (peer: Peer, address: string, role: string) =>
-      peer.type === 'container'
-        ? containerEnd(containerOf(peer) ?? peer, endpointOf(peer, address), unit, query)
-        : otherEnd(peer, address, unit, role)
-    const named = new Set<string>()
-    const ends = [...connections, ...memberships].map((flow) => ({
-      from: endOf(flow.client, flow.src, 'client'),
-      to: dnsEnd(flow, named) ?? endOf(flow.server, flow.dst, 'server'),
-      flow,
-    }))
-    const bundles = groupBy(ends, ({ from, to, flow }) => [from.id, to.id, flow.verdict].join('\n'))
-    return { unit, all: bundles.size, kept: fitting([...bundles.values()]) }
-  }
-  const wanted = units.find((unit) => unit === query.by)
-  let best = bundle(wanted ?? 'container')
-  for (const unit of wanted ? [] : units.slice(1)) {
-    if (
-      best.kept.length === best.all &&
-      (best.unit === 'service' || best.all <= limits.detailedEdges)
-    )
-      break
-    const next = bundle(unit)
-    // One or two boxes for whole networks would show less than the busiest services do.
-    if (unit === 'service' || nodesOf(next.kept).length > 2) best = next
-  }
+/** Returns the forms of the map. A single application starts open, and so do the results of a search. */
+export function drawableTraffic(traffic: Traffic): Drawable<Form, TrafficGraph> {
+  const { links, services, query } = traffic
+  const ends = (chosen: readonly Link[]) =>
+    distinct(chosen.flatMap(({ from, to }) => [from, to])).toSorted(byId)
+  // What exceeds a limit is cut from the end. The order does not depend on the counters.
+  const units = distinct([...ends(links.filter(isDenied)), ...ends(links), ...services])
+  const applications = [...new Set(units.flatMap(({ application }) => application ?? []))]
+  const domains = units.flatMap(({ id, isDomain }) => (isDomain ? id : []))
+  const startsOpen =
+    applications.length === 1 || query.filter || query.container || query.by === 'container'
+  const open = query.open?.split(',').filter(Boolean) ?? (startsOpen ? applications : [])
+  const built = new Map<Form, TrafficGraph>()
   return {
-    unit: best.unit,
-    omitted:
-      connections.length -
-      best.kept.flat().filter(({ flow }) => flow.verdict !== membership).length,
-    nodes: nodesOf(best.kept),
-    edges: best.kept.flatMap(edgeOf).sort((a, b) => orderOf(a).localeCompare(orderOf(b))),
-  }
-}
-
-/** Returns a line from each load balancer with traffic to its active members. Flows end at the VIP. */
-export function membershipsOf({ balancers }: TopologyView, connections: readonly Connection[]) {
-  const byPool = groupBy(
-    connections.filter(({ verdict }) => verdict !== 'refused'),
-    ({ server }) => (server.type === 'balancer' ? server.pool : ''),
-  )
-  return balancers
-    .flatMap(({ pools }) => pools)
-    .flatMap(({ id, members }) => {
-      const [flow] = byPool.get(id) ?? []
-      return members.flatMap(({ container, address, state }): Connection[] => {
-        if (flow === undefined || container === undefined || state !== 'active') return []
-        const ends = { client: flow.server, server: { type: 'container', ...container } } as const
-        return [
-          { ...flow, ...ends, to: container.name, dst: address, verdict: membership, packets: 0 },
-        ]
+    key: JSON.stringify([
+      { ...query, selected: undefined, paused: undefined },
+      distinct(services).map(({ id, containers }) => [id, containers?.length]),
+    ]),
+    formsFor({ height }) {
+      const keeping = (count: number) => ({
+        open,
+        merged: new Set(domains.length > count ? domains.slice(count - 1) : []),
       })
-    })
+      const few = keeping(limits.fewDomains)
+      return {
+        forms: [
+          keeping(Math.floor(height / limits.rowHeight)),
+          ...(few.merged.size > 0 ? [few] : []),
+        ],
+        ...(query.open === undefined && open.length > 0 && { last: { ...few, open: [] } }),
+      }
+    },
+    build(form) {
+      const excess = domains.filter((id) => !form.merged.has(id)).slice(limits.domains)
+      const graph =
+        built.get(form) ??
+        build(traffic, units, { ...form, merged: new Set([...form.merged, ...excess]) })
+      built.set(form, graph)
+      return graph
+    },
+  }
 }
 
-function orderOf({ from, to, label }: Edge): string {
-  return [from, to, label?.tone].join()
-}
-
-/** Selects the bundles that fit the limits: first the denied ones, then those with the most packets. */
-function fitting(bundles: readonly Bundle[]): readonly Bundle[] {
-  const ranked = bundles.map((bundle) => ({
-    bundle,
-    denied: Number(!['passed', membership].includes(bundle[0]?.flow.verdict ?? '')),
-    packets: packetsOf(bundle),
+function build(traffic: Traffic, units: readonly Unit[], { open, merged }: Form): TrafficGraph {
+  const boxOf = (unit: Unit): Unit => {
+    const { application: name } = unit
+    if (name === undefined || open.includes(name)) return merged.has(unit.id) ? otherDomains : unit
+    return { id: frameId(name), name, kind: 'application' }
+  }
+  const boxes = distinct(units.map(boxOf))
+  const drawn = new Map(
+    boxes
+      .slice(0, limits.nodes)
+      .sort(byId)
+      .map((unit) => [unit.id, unit]),
+  )
+  const links = traffic.links.map((link) => ({
+    ...link,
+    from: boxOf(link.from),
+    to: boxOf(link.to),
   }))
-  ranked.sort((a, b) => b.denied - a.denied || b.packets - a.packets)
-  const kept = [] as Bundle[]
-  const ids = new Set<string>()
-  for (const { bundle } of ranked) {
-    const added = bundle.slice(0, 1).flatMap(({ from, to }) => [from.id, to.id])
-    if (kept.length === limits.edges) break
-    if (new Set([...ids, ...added]).size > limits.nodes) continue
-    for (const id of added) ids.add(id)
-    kept.push(bundle)
+  const between = links.filter(({ from, to }) => from.id !== to.id)
+  const bundles = [...groupBy(between, (link) => edgeId(edgeOf([link])))]
+    .filter(([, [link]]) => link && drawn.has(link.from.id) && drawn.has(link.to.id))
+    .sort(
+      ([a, first], [b, second]) =>
+        Number(second.some(isDenied)) - Number(first.some(isDenied)) || (a < b ? -1 : 1),
+    )
+    .slice(0, limits.edges)
+    .map(([, bundle]) => bundle)
+  const incoming = groupBy(links, ({ to }) => to.id)
+  const nodes = [...groupBy([...drawn.values()], ({ application = '' }) => application)].flatMap(
+    ([name, members]) => [
+      ...(name === '' ? [] : [applicationNode(traffic, units, name, open)]),
+      ...members.map((unit) =>
+        unit.kind === 'application'
+          ? applicationNode(traffic, units, unit.name, open)
+          : unitNode(unit, incoming.get(unit.id) ?? [], traffic.query),
+      ),
+    ],
+  )
+  const flows = flowsOf(between).length - flowsOf(bundles.flat()).length
+  return {
+    nodes,
+    edges: bundles.map(edgeOf),
+    units: drawn,
+    links,
+    omitted: { flows, boxes: boxes.length - drawn.size },
   }
-  return kept
 }
 
-function packetsOf(bundle: Bundle): number {
-  return bundle.reduce((sum, { flow }) => sum + flow.packets, 0)
+function frameId(application: string): string {
+  return `application:${application}`
 }
 
-function nodesOf(bundles: readonly Bundle[]): readonly Node[] {
-  const ends = bundles.flat().flatMap(({ from, to }) => [from, to])
-  return [...groupBy(ends, ({ id }) => id)]
-    .flatMap(([id, all]) => {
-      const count = new Set(all.map(({ member }) => member)).size
-      return all.slice(0, 1).map(({ describe }) => ({ id, ...describe(count) }))
-    })
-    .sort((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true }))
+/** Returns the connections of some links. */
+export function flowsOf(links: readonly Link[]): readonly Connection[] {
+  return links.flatMap(({ flow }) => flow ?? [])
 }
 
-function containerEnd(
-  container: ContainerRef & Pick<ContainerSummary, 'service' | 'project'>,
-  endpoint: ReturnType<ReturnType<typeof endpointFinder>>,
-  unit: Unit,
-  query: Query,
-): End {
-  const { name, host } = container
-  const member = keyOf(container)
-  const isChosen = name === query.container
-  const single = {
+function edgeOf(bundle: readonly Link[]): Edge {
+  const [first] = bundle
+  const ends = { from: first?.from.id ?? '', to: first?.to.id ?? '' }
+  if (first?.flow === undefined) return ends
+  const ports = [...new Set(flowsOf(bundle).map(serviceText))].slice(0, 10).join(', ')
+  const title = `${first.from.name} → ${first.to.name}: ${ports}, ${verdictText(first.flow)}`
+  return { ...ends, tone: styleOf(first.flow.verdict).tone, title }
+}
+
+/** Returns a frame, or the box that replaces it. The replicas of a service count as one denial. */
+function applicationNode(
+  { links, query }: Traffic,
+  units: readonly Unit[],
+  name: string,
+  open: readonly string[],
+): Node {
+  const own = links.filter(({ from, to }) => from.application === name || to.application === name)
+  const denials = ['refused', 'observed'].flatMap((verdict): Note | [] => {
+    const { size } = new Set(
+      own.flatMap(({ from, to, flow }) =>
+        flow?.verdict === verdict ? [from.id, to.id, flow.dnsNames, serviceText(flow)].join() : [],
+      ),
+    )
+    const { tone, sign } = styleOf(verdict)
+    return size === 0
+      ? []
+      : { text: `${sign}${size} ${verdict === 'refused' ? 'denied' : 'unlisted'}`, tone }
+  })
+  const { length } = units.filter(({ application }) => application === name)
+  const size = { text: counted(length, query.by === 'container' ? 'container' : 'service') }
+  const isOpen = open.includes(name)
+  const toggled = isOpen ? open.filter((other) => other !== name) : [...open, name]
+  return {
+    id: frameId(name),
     name,
-    note: `on ${host}`,
-    kind: isChosen ? 'chosen' : '',
-    link: containerLink(container),
+    kind: isOpen ? 'frame' : 'application',
+    notes: isOpen ? denials : [...denials, size],
+    noteLength: isOpen ? 12 : 23,
+    // An empty value would mean the default.
+    link: linkTo('map', { ...query, selected: '', open: toggled.join() || ',' }),
   }
-  if (unit === 'container' || isChosen)
-    return { id: `container ${member}`, member, filter: name, describe: () => single }
-  if (unit === 'network' && endpoint !== undefined && endpoint.bridge !== query.network) {
-    const link = linkTo('map', { network: endpoint.bridge })
-    const describe = (count: number) => ({
-      name: endpoint.network,
-      kind: 'several',
-      link,
-      note: `network, ${counted(count, 'container')}`,
-    })
-    return { id: `network ${endpoint.bridge}`, member, filter: '', describe }
-  }
-  // Containers that a user has numbered, such as `web1`, share a box like replicas.
-  const stem = name.replace(/[-_.]?\d+$/, '') || name
-  const service = [container.project, container.service].filter(Boolean).join('-') || stem
-  // The filter matches the names of containers.
-  const filter = name.startsWith(service) ? service : (container.service ?? stem)
-  const link = linkTo('map', { filter, by: 'container' })
-  const describe = (count: number) =>
-    count === 1
-      ? single
-      : { name: service, note: counted(count, 'container'), kind: 'several', link }
-  return { id: `service ${service}`, member, filter, describe }
 }
 
-/** An outside server with a DNS name has its own box. `named` collects the names that have one. */
-function dnsEnd(flow: Connection, named: Set<string>): End | undefined {
-  const isLookup = flow.protocol === 'dns'
-  const name = isLookup ? flow.to : dnsNamesText({ dnsNames: flow.dnsNames?.toSorted() })
-  if (flow.server.type !== 'outside' || name === '') return undefined
-  if (named.size < limits.dnsNames) named.add(name)
-  if (named.has(name)) {
-    const box = { name, note: 'DNS name', kind: 'outside' }
-    return {
-      id: `dns ${name}`,
-      member: name,
-      filter: flow.dnsNames?.[0] ?? 'dns',
-      describe: () => box,
-    }
-  }
-  const describe = (count: number) => ({
-    name: 'Other names',
-    note: counted(count, 'DNS name'),
-    kind: 'outside',
+function unitNode(
+  { id, name, kind, application, containers = [] }: Unit,
+  incoming: readonly Link[],
+  query: Query,
+): Node {
+  const flows = flowsOf(incoming).toSorted((a, b) => a.port - b.port)
+  const portOf = ({ protocol, port }: Connection) =>
+    port === 0 ? protocol || 'any' : `${port}${protocol === 'tcp' ? '' : `/${protocol}`}`
+  const notes = ['refused', 'observed', 'passed'].flatMap((verdict) => {
+    const { tone, sign } = styleOf(verdict)
+    const ports = new Set(flows.filter((flow) => flow.verdict === verdict).map(portOf))
+    return [...ports].map((port) => ({ text: `${sign}${port}`, ...(sign && { tone }) }))
   })
-  return { id: 'dns', member: name, filter: 'outside', describe }
-}
-
-/** Returns whether a peer is a container that no longer runs. */
-export function isRemoved(peer: Peer, address: string): boolean {
-  return peer.type === 'other' && address !== '' && peer.name !== address
-}
-
-function otherEnd(peer: Peer, address: string, unit: Unit, role: string): End {
-  const { name } = peer
-  if (peer.type === 'balancer') {
-    const box = { name, note: 'load balancer', kind: 'device', link: linkTo('balancers') }
-    return { id: `balancer ${peer.id} ${name}`, member: name, filter: name, describe: () => box }
+  return {
+    id,
+    name,
+    kind: containers.length > 0 && name === query.container ? 'chosen' : kind,
+    notes,
+    noteLength: 11,
+    count: containers.length > 1 ? containers.length : undefined,
+    parent: application && frameId(application),
+    link: linkTo('map', { ...query, selected: id === query.selected ? '' : id }),
   }
-  if (peer.type === 'host') {
-    const box = { name, note: 'host', kind: 'outside', link: linkTo('hosts') }
-    return { id: `host ${role} ${name}`, member: name, filter: 'host', describe: () => box }
-  }
-  const addresses = (count: number) => (count === 1 ? address : `${count} addresses`)
-  // Separate boxes for outside clients and servers keep the arrows in one direction.
-  if (peer.type === 'outside') {
-    const describe = (count: number) => ({
-      name: role === 'client' ? 'Outside clients' : 'Outside',
-      note: addresses(count),
-      kind: 'outside',
-    })
-    return { id: `outside ${role}`, member: address, filter: 'outside', describe }
-  }
-  if (peer.type === 'gateway') {
-    const describe = (count: number) => ({
-      name: 'Gateway',
-      note: addresses(count),
-      kind: 'device',
-    })
-    return { id: `gateway ${role}`, member: address, filter: 'gateway', describe }
-  }
-  const note = address === '' ? 'many addresses' : name === address ? 'no container' : 'not running'
-  const describe = (count: number) =>
-    count === 1
-      ? { name, note, kind: 'outside' }
-      : { name: 'Not running', note: addresses(count), kind: 'outside' }
-  if (unit === 'container') return { id: `other ${name}`, member: name, filter: name, describe }
-  return { id: `other ${role}`, member: name, filter: '', describe }
-}
-
-function edgeOf(bundle: Bundle): readonly Edge[] {
-  const flows = bundle.map(({ flow }) => flow)
-  const services = [...groupBy(flows, serviceText).values()]
-    .flatMap((same) => same.slice(0, 1))
-    .sort((a, b) => a.protocol.localeCompare(b.protocol) || a.port - b.port)
-  const ports = services
-    .slice(0, limits.ports)
-    .map((one, at) => (one.protocol === services[at - 1]?.protocol ? one.port : serviceText(one)))
-  const more = services.length > limits.ports ? ` +${services.length - limits.ports}` : ''
-  const causes = [
-    ...new Set(flows.flatMap(({ cause, allowedBy }) => cause || allowedBy || [])),
-  ].slice(0, limits.ports)
-  return bundle.slice(0, 1).map(({ from, to, flow }) => {
-    if (flow.verdict === membership) return { from: from.id, to: to.id }
-    const { tone, sign } = styleOf(flow.verdict)
-    const summary = `${verdictText(flow)}, ${counted(packetsOf(bundle), 'packet')}`
-    const filter = [...new Set([from.filter, to.filter])].join(' ').trim()
-    const label = {
-      text: `${from.id === to.id ? '↻ ' : ''}${sign}${ports.join(', ')}${more}`,
-      tone,
-      title: [summary, ...causes].join('\n'),
-      link: linkTo('flows', { filter, verdict: flow.verdict === 'passed' ? 'allowed' : 'denied' }),
-    }
-    return { from: from.id, to: to.id, label }
-  })
 }

@@ -1,14 +1,14 @@
 /** The drawing of connections, with its legend. */
 import type { TopologyView } from '../../api/console-view.ts'
-import { verdictText } from '../../api/inspect-text.ts'
 import type { Connection } from '../../api/inspect-view.ts'
 import type { Query } from '../address.ts'
-import { Badge, counted } from '../parts.tsx'
-import { styleOf } from '../traffic.tsx'
+import { counted } from '../parts.tsx'
+import { Details } from './details.tsx'
 import { Graph } from './graph.tsx'
-import { trafficGraph } from './traffic-graph.ts'
+import { drawableTraffic, type TrafficGraph } from './traffic-graph.ts'
+import { linksOf, serviceUnits } from './units.ts'
 
-/** Renders the connections as a graph. */
+/** Renders the connections as a graph. Unless they are filtered, it also has the services without traffic. */
 export function TrafficMap({
   topology,
   connections,
@@ -20,28 +20,45 @@ export function TrafficMap({
   query: Query
   fillsWindow?: boolean
 }) {
-  const graph = trafficGraph(topology, connections, query)
-  const verdicts = ['passed', 'refused', 'observed'].filter(
-    (verdict) => verdict !== 'observed' || connections.some((one) => one.verdict === verdict),
+  const { network, container, filter, verdict, selected } = query
+  const units = serviceUnits(topology, query)
+  const services = (container || filter || verdict ? [] : [...units.values()]).filter(
+    ({ containers }) =>
+      !network || containers?.[0]?.endpoints.some(({ bridge }) => bridge === network),
   )
   return (
-    <div class="card">
-      <p class="legend">
-        {verdicts.map((verdict) => (
-          <Badge key={verdict} tone={styleOf(verdict).tone}>
-            {styleOf(verdict).sign}
-            {verdictText({ verdict })}
-          </Badge>
-        ))}
-        {graph.edges.some(({ from, to }) => from === to) && <span>↻ within one box</span>}
-        {graph.unit !== 'container' && (
-          <span>Containers are combined by {query.network ? 'service' : graph.unit}.</span>
-        )}
-        {graph.omitted > 0 && (
-          <span>Not drawn: {counted(graph.omitted, 'flow')}. Use a filter to see more.</span>
-        )}
-      </p>
-      <Graph name="Traffic map" graph={graph} fillsWindow={fillsWindow} />
-    </div>
+    <Graph
+      name="Traffic map"
+      drawable={drawableTraffic({ links: linksOf(topology, units, connections), services, query })}
+      fillsWindow={fillsWindow}
+      selected={selected}
+      legend={(graph) => <Legend graph={graph} />}
+      details={(graph) => (
+        <Details key={selected} topology={topology} graph={graph} id={selected ?? ''} />
+      )}
+    />
+  )
+}
+
+function Legend({ graph: { nodes, edges, omitted } }: { graph: TrafficGraph }) {
+  const isCollapsed = nodes.some(({ kind }) => kind === 'application')
+  return (
+    <>
+      <span class="key good">allowed</span>
+      <span class="key bad">denied</span>
+      {edges.some(({ tone }) => tone === 'warning') && (
+        <span class="key warning">would be denied</span>
+      )}
+      {omitted.flows + omitted.boxes > 0 ? (
+        <span>
+          Not drawn: {counted(omitted.flows, 'flow')} and {counted(omitted.boxes, 'peer')}. Use a
+          filter.
+        </span>
+      ) : (
+        <span class="tip">
+          Select {isCollapsed ? 'an application to open it' : 'a service to see its connections'}.
+        </span>
+      )}
+    </>
   )
 }

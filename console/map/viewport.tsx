@@ -1,66 +1,47 @@
-/** A window on a drawing, which pans and zooms with the pointer, the wheel, two fingers and buttons. */
+/** A window on a drawing, which pans and zooms with the pointer, the wheel, two fingers, keys and buttons. */
 import type { ComponentChildren } from 'preact'
-import { useRef, useState } from 'preact/hooks'
-import type { Size } from './layout.ts'
+import { useRef } from 'preact/hooks'
+import { type Scene, useCamera } from './camera.ts'
+import type { Point } from './shapes.ts'
 
-const limits = { zoomMax: 3, fitMax: 1.15, step: 1.4, dragPixels: 4 } as const
+const limits = { step: 1.4, dragPixels: 4 } as const
 
-/** The drawing's scale, and the position of its corner in the window. */
-interface Camera {
-  readonly scale: number
-  readonly x: number
-  readonly y: number
+const arrows: Readonly<Record<string, readonly [number, number]>> = {
+  ArrowLeft: [60, 0],
+  ArrowRight: [-60, 0],
+  ArrowUp: [0, 60],
+  ArrowDown: [0, -60],
 }
 
-interface Point {
-  readonly x: number
-  readonly y: number
-}
-
-interface ViewportProps {
+interface ViewportProps extends Scene {
   readonly name: string
-  readonly content: Size
-  readonly frame: Size
+  readonly arrange: (() => void) | undefined
   readonly children: ComponentChildren
 }
 
-/** Returns the scale at which a drawing fills a window. */
-export function fitScale(content: Size, frame: Size): number {
-  return Math.min(limits.fitMax, frame.width / content.width, frame.height / content.height)
-}
-
-function useCamera(content: Size, frame: Size) {
-  const scale = fitScale(content, frame)
-  const fitted = {
-    scale,
-    x: (frame.width - content.width * scale) / 2,
-    y: (frame.height - content.height * scale) / 2,
-  }
-  // Until the user moves it, the camera follows the drawing as that grows.
-  const [moved, setMoved] = useState<Camera>()
-  const zoom = (factor: number, at: Point = { x: frame.width / 2, y: frame.height / 2 }) =>
-    setMoved((from = fitted) => {
-      const next = Math.min(limits.zoomMax, Math.max(scale, from.scale * factor))
-      const ratio = next / from.scale
-      return { scale: next, x: at.x - (at.x - from.x) * ratio, y: at.y - (at.y - from.y) * ratio }
-    })
-  const pan = (dx: number, dy: number) =>
-    setMoved((from = fitted) => ({ ...from, x: from.x + dx, y: from.y + dy }))
-  return { camera: moved ?? fitted, zoom, pan, fit: () => setMoved(undefined) }
-}
-
 /** Renders the window and its buttons. */
-export function Viewport({ name, content, frame, children }: ViewportProps) {
-  const { camera, zoom, pan, fit } = useCamera(content, frame)
+export function Viewport({ name, arrange, children, ...scene }: ViewportProps) {
+  const { camera, visible, zoom, pan, reveal, fit } = useCamera(scene)
   const svg = useRef<SVGSVGElement>(null)
   const pointers = useRef(new Map<number, Point>()).current
   const dragged = useRef(0)
-  const pointOf = ({ clientX, clientY }: MouseEvent): Point => {
+  const pointOf = ({ clientX, clientY }: Pick<MouseEvent, 'clientX' | 'clientY'>): Point => {
     const { left = 0, top = 0 } = svg.current?.getBoundingClientRect() ?? {}
     return { x: clientX - left, y: clientY - top }
   }
   const release = ({ pointerId }: PointerEvent) => pointers.delete(pointerId)
   const events = {
+    onKeyDown(event: KeyboardEvent) {
+      const step = event.altKey ? undefined : arrows[event.key]
+      if (step === undefined) return
+      event.preventDefault()
+      pan(...step)
+    },
+    onKeyUp({ key, target }: KeyboardEvent) {
+      if (key !== 'Tab' || !(target instanceof Element)) return
+      const { x: clientX, y: clientY, width, height } = target.getBoundingClientRect()
+      reveal({ ...pointOf({ clientX, clientY }), width, height })
+    },
     onWheel(event: WheelEvent) {
       event.preventDefault()
       zoom(Math.exp(-event.deltaY / 400), pointOf(event))
@@ -90,10 +71,15 @@ export function Viewport({ name, content, frame, children }: ViewportProps) {
   }
   return (
     <>
-      <svg ref={svg} width={frame.width} height={frame.height} aria-label={name} {...events}>
+      <svg ref={svg} width={visible.width} height={visible.height} aria-label={name} {...events}>
         <g transform={`translate(${camera.x} ${camera.y}) scale(${camera.scale})`}>{children}</g>
       </svg>
       <div class="zoom">
+        {arrange && (
+          <button type="button" title="Make room for the new connections" onClick={arrange}>
+            Arrange
+          </button>
+        )}
         <button type="button" aria-label="Zoom in" onClick={() => zoom(limits.step)}>
           +
         </button>

@@ -1,6 +1,6 @@
 /** The page that lists the allowed and denied traffic of all hosts. */
 import type { PageProps } from '../agent.ts'
-import { Filter } from '../parts.tsx'
+import { Filter, Toolbar } from '../parts.tsx'
 import {
   ConnectionTable,
   chooseConnections,
@@ -13,11 +13,10 @@ import {
 export function Flows({ view, query }: PageProps) {
   return (
     <>
-      <h1>Flows</h1>
-      <div class="fields">
+      <Toolbar title="Flows" query={query}>
         <Filter value={query.filter} hint="Name, address, port, reason or host" />
         <TrafficFields query={query} />
-      </div>
+      </Toolbar>
       <ConnectionTable
         now={view.now}
         rows={chooseConnections(view, query)}

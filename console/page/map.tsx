@@ -3,12 +3,11 @@ import { useMemo } from 'preact/hooks'
 import type { Connection } from '../../api/inspect-view.ts'
 import { linkTo } from '../address.ts'
 import type { PageProps } from '../agent.ts'
-import { ContainerLinks } from '../links.tsx'
 import { Graph } from '../map/graph.tsx'
 import { topologyGraph } from '../map/topology-graph.ts'
-import { endpointFinder, isRemoved, keyOf, membershipsOf, units } from '../map/traffic-graph.ts'
 import { TrafficMap } from '../map/traffic-map.tsx'
-import { Filter, Select } from '../parts.tsx'
+import { Filter, Select, Toolbar } from '../parts.tsx'
+import { endpointFinder, isRemoved } from '../peers.ts'
 import { chooseConnections, Incomplete, noConnections, TrafficFields } from '../traffic.tsx'
 
 /** Renders the page. */
@@ -17,8 +16,7 @@ export function NetworkMap({ view, query }: PageProps) {
   const { network, container } = query
   return (
     <>
-      <div class="fields toolbar">
-        <h1>Map</h1>
+      <Toolbar title="Map" query={query}>
         <Select
           label="Show"
           name="view"
@@ -44,8 +42,12 @@ export function NetworkMap({ view, query }: PageProps) {
             <Select
               label="One box per"
               name="by"
-              value={query.by}
-              options={[['', 'auto'], ...units.map((unit) => [unit, unit] as const)]}
+              value={query.by === 'service' ? '' : query.by}
+              options={[
+                ['', 'Service'],
+                ['container', 'Container'],
+                ['network', 'Network'],
+              ]}
             />
             <Select
               label="Removed containers"
@@ -58,7 +60,7 @@ export function NetworkMap({ view, query }: PageProps) {
             />
           </>
         )}
-      </div>
+      </Toolbar>
       {container && (
         <p class="hint">
           Only {container} is shown.{' '}
@@ -72,7 +74,7 @@ export function NetworkMap({ view, query }: PageProps) {
 
 function Traffic({ view, query }: PageProps) {
   const { topology } = view
-  const { network, container, filter, verdict } = query
+  const { network, container } = query
   const endpointOf = useMemo(() => endpointFinder(topology), [topology])
   const isSelected = ({ client, src, server, dst }: Connection) =>
     (query.removed === 'show' || !(isRemoved(client, src) || isRemoved(server, dst))) &&
@@ -88,23 +90,9 @@ function Traffic({ view, query }: PageProps) {
         <Incomplete traffic={view.traffic} />
       </>
     )
-  const peers = [...connections, ...membershipsOf(topology, connections)].flatMap(
-    ({ client, server }) => [client, server],
-  )
-  const active = new Set(peers.flatMap((peer) => (peer.type === 'container' ? keyOf(peer) : [])))
-  const idle = topology.containers.filter(
-    (one) =>
-      !active.has(keyOf(one)) && one.endpoints.some(({ bridge }) => !network || bridge === network),
-  )
-  const networkName = topology.networks.find(({ id }) => id === network)?.name
   return (
     <>
       <TrafficMap topology={topology} connections={connections} query={query} fillsWindow />
-      {idle.length > 0 && !(container || filter || verdict) && (
-        <p class="hint">
-          Without traffic: <ContainerLinks containers={idle} filter={networkName} />
-        </p>
-      )}
       <Incomplete traffic={view.traffic} />
     </>
   )
@@ -115,12 +103,12 @@ function Topology({ view: { topology }, query: { network, container } }: PagePro
     () => topologyGraph(topology, { network, container }),
     [topology, network, container],
   )
-  if (graph.nodes.length > 0)
-    return (
-      <div class="card">
-        <Graph name="Topology map" graph={graph} fillsWindow />
-      </div>
-    )
+  const drawable = {
+    key: JSON.stringify(graph),
+    formsFor: () => ({ forms: [graph] as const }),
+    build: () => graph,
+  }
+  if (graph.nodes.length > 0) return <Graph name="Topology map" drawable={drawable} fillsWindow />
   return network || container ? (
     <p class="empty">
       The selection no longer exists. <a href={linkTo('map')}>Show all networks</a>

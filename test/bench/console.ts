@@ -4,6 +4,7 @@ import { LoopbackConsole } from '../../api/console-loopback.ts'
 import { Scope } from '../../runtime/scope.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { consoleApi } from '../diagnostics/console-api.ts'
+import { openApplications } from '../lab/applications.ts'
 import { openBrowser } from '../lab/browser.ts'
 import { median } from './docker.ts'
 import type { Row } from './row.ts'
@@ -14,7 +15,38 @@ const ports = 5_000
 const rounds = 7
 
 export async function benchConsole(): Promise<Row[]> {
-  return [...(await pictures()), await scrapeCost()]
+  return [...(await pictures()), await firstMap(), await scrapeCost()]
+}
+
+/** Measures from the request for the page until the map of ten applications is drawn, without any cache. */
+async function firstMap(): Promise<Row> {
+  const browser = await openBrowser()
+  const times: number[] = []
+  try {
+    for (let round = 0; round < rounds; round++) {
+      const { url, close } = await openApplications(10)
+      const page = await browser.newPage({ viewport: { width: 1440, height: 900 } })
+      const startMs = performance.now()
+      await page.goto(url)
+      await page.goto(new URL('#/map', url).href)
+      await page.waitForFunction(() =>
+        Reflect.get(globalThis, 'document').querySelector('.application'),
+      )
+      times.push(performance.now() - startMs)
+      await page.close()
+      await close()
+    }
+  } finally {
+    await browser.close()
+  }
+  return {
+    name: 'console-first-map',
+    unit: 'ms',
+    ours: median(times),
+    peer: null,
+    goal: 2_000,
+    better: 'lower',
+  }
 }
 
 /** Measures in the page, from a keystroke in the filter until the next frame is drawn. */

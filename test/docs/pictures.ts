@@ -18,7 +18,7 @@ const trafficMs = folder === undefined ? 20_000 : 75_000
 const server = '44.1.0.1'
 
 const manual = [
-  { name: 'map', address: 'map?by=service', width: 1200, height: 570, colorScheme: 'light' },
+  { name: 'map', address: 'map', width: 1200, height: 560, colorScheme: 'light' },
   { name: 'policies', address: 'policies', width: 1000, height: 760, colorScheme: 'light' },
 ] as const
 const pages = 'overview map flows policies why networks hosts groups balancers'.split(' ')

@@ -262,17 +262,22 @@ test.serial('the map draws allowed and denied traffic, and leads to the details'
   await signIn()
   await connect()
   await go('Map')
-  const labels = async () => (await page.locator('svg .label text').allTextContents()).sort().join()
-  await eventually(t, labels, 'tcp 80,✕ tcp 5432', 60_000)
+  const ports = () => page.locator('svg .note').allTextContents()
+  await eventually(t, ports, ['✕ 5432', '80'], 60_000)
   t.deepEqual(await boxes(), ['db', 'web'])
-  await page.getByRole('link', { name: 'tcp 80: allowed' }).click()
-  await shows(t, /^web\s+10.7.0.10\s+db\s+10.8.0.10\s+tcp 80\s+allowed[^✕]*$/, 'tbody')
   await page.getByRole('link', { name: 'web' }).click()
+  await shows(
+    t,
+    /Outgoing\s+db\s+denied: security group store.*tcp 5432\s+db\s+tcp 80/s,
+    '.details',
+  )
+  await page.locator('.details').getByRole('link', { name: 'web' }).click()
   await shows(
     t,
     /^web\s+Container on host m1.*10.7.0.10.*0.0.0.0:8080->80\/tcp.*Not filtered.*✕ denied/s,
   )
   await page.locator('svg').getByRole('link', { name: 'db' }).click()
+  await page.locator('.details').getByRole('link', { name: 'db' }).click()
   await shows(t, /^db.*Inbound policy.*accept tcp 80\s+group store\s+drop everything else/s)
   await page.goto(`${url.origin}/#/container?name=gone&host=m1`)
   await shows(t, /This container is not running on m1/)
@@ -289,12 +294,11 @@ test.serial('the map of 600 containers is bounded, and keeps the denied connecti
   const show = async (address: string, expected: RegExp) => {
     await tab.goto(new URL(`#/${address}`, crowd.url).href)
     await eventually(t, async () => String(await boxes(tab)), expected)
-    t.true((await boxes(tab)).length <= 120, address)
+    t.true((await tab.locator('.node:not(.frame)').count()) <= 120, address)
     const name = `crowd-${address.replace(/\W/g, '-')}`
     await picture(name, tab)
   }
-  await show('map', /^teama-cart,.*teamf-search$/)
-  t.is((await boxes(tab)).length, 60)
+  await show('map', /^(▸ team[a-f],?){6}$/)
   const transform = () => tab.locator('.map svg > g').getAttribute('transform')
   const fitted = await transform()
   await tab.mouse.move(700, 500)
@@ -307,10 +311,9 @@ test.serial('the map of 600 containers is bounded, and keeps the denied connecti
   await eventually(t, transform, (now) => now !== zoomed)
   await tab.getByRole('button', { name: 'Fit' }).click()
   await eventually(t, transform, fitted)
-  await show('map?by=network', /^teama,teamb,teamc,teamd,teame,teamf$/)
-  await show('map?network=n3', /teamd-catalog,.*teamd-payment,/)
-  await show('map?by=container', /teamd-payment-1,/)
-  t.regex(await tab.locator('main').innerText(), /Not drawn: \d+ flows.*✕ tcp 8004/s)
+  await show('map?network=n3&open=teamd', /catalog,.*payment,.*▾ teamd/)
+  await show('map?by=container&open=teama,teamd', /teamd-payment-1,/)
+  t.regex(await tab.locator('main').innerText(), /Not drawn: \d+ flows.*✕ 8004/s)
   await show('map?view=topology', /97 more containers/)
   await tab.setViewportSize({ width: 390, height: 800 })
   await tab.goto(new URL('#/flows', crowd.url).href)

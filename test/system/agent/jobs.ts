@@ -6,6 +6,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/agent/cli'], shards: ['default'] },
   { files: ['system/agent/cni'], shards: ['default'] },
   { files: ['system/agent/console'], shards: ['default'], needs: ['console-packages'] },
+  { files: ['system/agent/console-map'], shards: ['default'], needs: ['console-packages'] },
   { files: ['system/agent/environment'], shards: ['default'] },
   { files: ['system/agent/nomad'], shards: ['versions'], needs: ['conda-nomad'] },
   { files: ['system/agent/podman'], shards: ['versions'], needs: ['podman-trixie'] },

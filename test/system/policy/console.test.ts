@@ -85,22 +85,20 @@ test.serial('a container shows its lists and its mode, and is found by an entry'
   )
 })
 
-test.serial('the map has a box for each DNS name', async (t) => {
+test.serial('the map has a box for each domain', async (t) => {
   await open('map?filter=example.com')
   const boxes = async () => (await page.locator('svg .name').allTextContents()).sort()
-  await eventually(t, boxes, ['api.example.com', 'app', 'secret.example.com'])
+  await eventually(t, boxes, ['app', 'example.com'])
 })
 
 test.serial(
   'the policy page counts the use of each entry, and writes the line that allows a denial',
   async (t) => {
     await open('policies?filter=example.com')
-    await shows(
-      t,
-      /api.example.com:80\s+\d+ packets?, api.example.com.*api.example.com:81\s+✕ denied/s,
-    )
-    await page.getByRole('button', { name: 'Allow api.example.com:81' }).click()
-    await shows(t, /^org.midonet.egress: "db api.example.com:80 api.example.com:81"$/, 'pre')
+    await shows(t, /app → api.example.com, tcp 81\s+✕ denied.*api.example.com:80 \(\d+ packets?\)/s)
+    await shows(t, /org.midonet.egress: "db api.example.com:80 api.example.com:81"$/m, 'pre')
+    await open('policies')
+    await shows(t, /Observed applications\s+Network shop.*org.midonet.ingress: app:80/s)
   },
 )
 
@@ -119,10 +117,8 @@ test.serial('the policy page has the denials of both lists and of a TLS server n
   const hello = 'timeout 10 openssl s_client -connect 44.1.0.1:443 -servername other.example.net'
   await engine.run('nsenter', '-t', await engine.pidOf('front'), '-n', ...hello.split(' '))
   await open('policies?filter=front')
-  await shows(t, /vault:8200\s+✕ denied by both lists.*other.example.net:443\/tls\s+✕ denied/s)
-  await page.getByRole('button', { name: 'Allow vault:8200' }).click()
-  await page.getByRole('link', { name: 'ingress list of vault' }).click()
-  await shows(t, /front:8200\s+✕ denied by both lists/)
+  await shows(t, /egress: "api.example.com:443\/tls other.example.net:443\/tls"/)
+  await shows(t, /denied by both lists.*tls vault:8200"\s+vault:.*ingress: "front:8200"/s)
 })
 
 test.serial('no page shows a generated object, and a long name fits a narrow window', async (t) => {

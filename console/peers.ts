@@ -1,0 +1,42 @@
+/** The containers and services behind the ends of a connection. */
+import type { TopologyView } from '../api/console-view.ts'
+import type { Connection, ContainerRef, Peer } from '../api/inspect-view.ts'
+
+/** Returns the key of a container. */
+export function keyOf({ name, host }: ContainerRef): string {
+  return `${name}\n${host}`
+}
+
+/** Returns a function that finds the endpoint that a peer used. */
+export function endpointFinder(topology: TopologyView) {
+  const containerOf = containerFinder(topology)
+  return (peer: Peer, address: string) => {
+    const endpoints = containerOf(peer)?.endpoints
+    return endpoints?.find(({ addresses }) => addresses.includes(address)) ?? endpoints?.[0]
+  }
+}
+
+/** Returns a function that finds the running container of a peer. */
+export function containerFinder({ containers }: TopologyView) {
+  const byKey = new Map(containers.map((container) => [keyOf(container), container]))
+  return (peer: Peer) => (peer.type === 'container' ? byKey.get(keyOf(peer)) : undefined)
+}
+
+/** Returns a function that names both ends of a connection. A service outside `project` has its own project too. */
+export function endNamer(topology: TopologyView) {
+  const containerOf = containerFinder(topology)
+  return ({ client, server, dnsNames }: Connection, project: string | undefined) => {
+    const nameOf = (peer: Peer) => {
+      const { service, project: own = project } = containerOf(peer) ?? {}
+      if (service === undefined) return peer.type === 'host' ? `host ${peer.name}` : peer.name
+      return own === project ? service : `${own}-${service}`
+    }
+    const dnsName = server.type === 'outside' ? dnsNames?.[0] : undefined
+    return { from: nameOf(client), to: dnsName ?? nameOf(server) }
+  }
+}
+
+/** Returns whether a peer is a container that no longer runs. */
+export function isRemoved(peer: Peer, address: string): boolean {
+  return peer.type === 'other' && address !== '' && peer.name !== address
+}
