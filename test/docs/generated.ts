@@ -48,12 +48,10 @@ function table(head: readonly string[], rows: readonly (readonly string[])[]): s
 function settingsTable(): string {
   return table(
     ['Variable', 'Key in the file', 'Default', 'Description'],
-    describeSettings().map(([name, description, value, key]) => [
-      code(name),
-      code(key),
-      code(value),
-      description,
-    ]),
+    // The setting is accepted only so that the files of version 0.1.0 stay valid.
+    describeSettings()
+      .filter(([name]) => name !== 'MIDONET_FAST_PATH')
+      .map(([name, description, value, key]) => [code(name), code(key), code(value), description]),
   )
 }
 

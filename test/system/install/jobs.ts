@@ -14,6 +14,11 @@ export const jobs: readonly Job[] = [
     needs: ['container-packages', 'bare-bookworm', 'systemd-trixie'],
   },
   {
+    files: ['system/install/first-hour'],
+    shards: ['install'],
+    needs: ['container-packages', 'bare-bookworm', 'systemd-trixie'],
+  },
+  {
     files: ['system/install/quickstart-packages'],
     shards: ['install'],
     needs: ['container-packages', 'bare-bookworm'],

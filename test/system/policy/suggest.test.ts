@@ -12,7 +12,7 @@ import { downloaded } from '../../downloads/catalog.ts'
 import { fixture } from '../../fixture.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
-import { examplesOf, outputPattern } from '../../lab/manual.ts'
+import { followTutorial } from '../../lab/tutorial.ts'
 import { eventually } from '../../wait.ts'
 
 const upstream = new MockUpstream({
@@ -78,9 +78,7 @@ async function listsOf(network: string) {
 
 test.serial('the tutorial', async (t) => {
   await start()
-  for (const { commands, output } of examplesOf('docs/tutorial/lock-down.md'))
-    if (output === undefined) await must(t, commands)
-    else await eventually(t, async () => (await run(commands)).stdout, outputPattern(output))
+  await followTutorial(t, async (script) => (await run(`export HOME=/run/work\n${script}`)).stdout)
 })
 
 /** `any` is a keyword of lists, and `no` is one of YAML. */
