@@ -77,8 +77,15 @@ export const runCommand: Run = (command, args, input) =>
   })
 
 /**
- * Runs a command whose failure the caller takes for an answer, such as that a table does not exist.
- * @throws GatewayError if the command could not start, was killed, or did not get the lock of iptables
+ * What nft and iptables say if a table or a feature does not exist, or if iptables cannot express a table of nft. The
+ * last form is that of iptables on a kernel without nftables.
+ */
+const absent =
+  /No such file or directory|does not exist|No chain\/target|not supported|is incompatible|generation id: Invalid/
+
+/**
+ * Runs a command for which "does not exist" is an answer, whether that is the command or a table.
+ * @throws GatewayError for every other failure
  */
 export async function runToResult(
   run: Run,
@@ -87,10 +94,8 @@ export async function runToResult(
 ): Promise<CommandResult> {
   const result = await run(command, args)
   const { code, signal, stderr } = result
-  const isLocked = code === 4 && /xtables lock|temporarily unavailable/.test(stderr)
-  const isUnstarted = code === 1 && /^spawn \S+ E(AGAIN|NOMEM|MFILE|NFILE)/.test(stderr)
-  const isTruncated = code === 1 && stderr.includes('maxBuffer')
-  if (signal === undefined && !isLocked && !isUnstarted && !isTruncated) return result
+  if (code === undefined || code === 0 || (signal === undefined && absent.test(stderr)))
+    return result
   throw new GatewayError(
     'COMMAND_FAILED',
     `${command} ${args.join(' ')} failed: ${stderr.trim().slice(0, 200)}; egress and published ports may not work`,

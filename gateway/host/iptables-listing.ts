@@ -38,7 +38,7 @@ export interface IptablesLine {
 
 /**
  * Lists a table, by default the filter table. Returns undefined if the command is missing or does not support it.
- * @throws GatewayError if the command was interrupted, so that the table's content is unknown
+ * @throws GatewayError after any other failure, which leaves the table's content unknown
  */
 export async function listTable(
   run: Run,

@@ -209,7 +209,8 @@ export class FakeHost {
   #nft(args: readonly string[], input: string): CommandResult {
     if (args.includes('-f')) return this.#load(input)
     if (!args.includes('list')) return { code: 0, stdout: '', stderr: '' }
-    if (args.includes('firewalld')) return { code: 1, stdout: '', stderr: '' }
+    if (args.includes('firewalld'))
+      return { code: 1, stdout: '', stderr: 'Error: No such file or directory' }
     if (args.includes('docker-bridges')) {
       const elements = this.dockerBridges.map((name) => `"${name}" : jump in__${name}`)
       return { code: elements.length === 0 ? 1 : 0, stdout: elements.join(',\n'), stderr: '' }

@@ -3,8 +3,14 @@
 import test, { type ExecutionContext } from 'ava'
 import { removeAll } from '../../gateway/gateway.ts'
 import type { Run } from '../../gateway/host/exec.ts'
-import { closedInterfaces, openForward } from '../../gateway/host/iptables.ts'
-import { tokenize } from '../../gateway/host/iptables-listing.ts'
+import { closeFirewalld } from '../../gateway/host/firewalld.ts'
+import {
+  bridgesInNftables,
+  closedInterfaces,
+  enableForwarding,
+  openForward,
+} from '../../gateway/host/iptables.ts'
+import { listTable, tokenize } from '../../gateway/host/iptables-listing.ts'
 import { FakeHost } from './fake.ts'
 import { openGateway } from './start.ts'
 import { host as hostId, openTopology, putNetwork } from './topology.ts'
@@ -23,6 +29,18 @@ async function serve(t: ExecutionContext, host: FakeHost): Promise<void> {
 const accept = (chain: string, direction: string, name = 'mu+') =>
   `-A ${chain} ${direction} ${name} -m comment --comment midonet -j ACCEPT`
 const managed = [accept('FORWARD', '-i'), accept('FORWARD', '-o')]
+
+test('a failed command is not taken for a missing table', async (t) => {
+  const host = new FakeHost()
+  host.kernel.set('net/ipv4/ip_forward', '0')
+  const run: Run = async () => ({ code: 1, stdout: '', stderr: 'Cannot allocate memory' })
+  const expected = { message: /failed: Cannot allocate memory/ }
+  await t.throwsAsync(listTable(run, 'iptables'), expected)
+  await t.throwsAsync(bridgesInNftables(run, 4, false), expected)
+  await t.throwsAsync(closeFirewalld(run), expected)
+  await t.throwsAsync(enableForwarding(run, host.settings, 4), expected)
+  t.is(host.kernel.get('net/ipv4/ip_forward'), '0', 'the host has not become an open router')
+})
 
 test("Docker's rules may be in legacy tables, which only iptables-legacy manages", async (t) => {
   const host = new FakeHost()
