@@ -1,5 +1,5 @@
 /** Downloads of Debian packages of any release and architecture. Nothing is installed on the build host. */
-import { mkdirSync, readdirSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { run } from './command.ts'
 import { PackagingError } from './error.ts'
 
@@ -16,9 +16,19 @@ export interface PackageSource {
 /** Downloads packages and all of their dependencies below `work`, and returns the files. @throws PackagingError */
 export function downloadPackages(
   work: string,
-  { suite, architecture, withSecurity = false }: PackageSource,
+  source: PackageSource,
   packages: readonly string[],
 ): readonly string[] {
+  const install = ['install', '-y', '--download-only', '--no-install-recommends']
+  run('apt-get', [...install, ...packages], { env: openIndex(work, source) })
+  return downloadedIn(work)
+}
+
+/** Downloads the index of a release below `work`, and returns the environment for apt. @throws PackagingError */
+export function openIndex(
+  work: string,
+  { suite, architecture, withSecurity = false }: PackageSource,
+): Readonly<Record<string, string>> {
   mkdirSync(`${work}/lists/partial`, { recursive: true })
   mkdirSync(`${work}/cache/archives/partial`, { recursive: true })
   // An empty status makes apt download every dependency.
@@ -49,10 +59,32 @@ export function downloadPackages(
   const lines = Object.entries(settings).map(([name, value]) => `${name} "${value}";\n`)
   writeFileSync(`${work}/apt.conf`, lines.join(''))
   const env = { APT_CONFIG: `${work}/apt.conf` }
-  run('apt-get', ['update'], { env })
-  const install = ['install', '-y', '--download-only', '--no-install-recommends']
-  run('apt-get', [...install, ...packages], { env })
-  return downloadedIn(work)
+  // Without the option, an unreachable archive looks like an empty one.
+  run('apt-get', ['update', '--error-on=any'], { env })
+  return env
+}
+
+/** Deletes the index below `work`, which is larger than the packages. */
+export function discardIndex(work: string): void {
+  for (const name of ['lists', 'cache/pkgcache.bin', 'cache/srcpkgcache.bin'])
+    rmSync(`${work}/${name}`, { recursive: true, force: true })
+}
+
+/** The fields of a binary package, by name. */
+export type Control = Readonly<Record<string, string>>
+
+/** Parses the first line of each field of a control paragraph. */
+export function parseControl(text: string): Control {
+  return Object.fromEntries(
+    [...text.matchAll(/^([\w-]+): (.*)$/gm)].map(([, name, value]) => [name, value]),
+  )
+}
+
+/** Returns the source package that a binary package was built from (Debian Policy 5.6.1). */
+export function sourceOf(control: Control): { name: string; version: string } {
+  const [name = '', version = control.Version ?? ''] =
+    (control.Source ?? control.Package)?.match(/[^ ()]+/g) ?? []
+  return { name, version }
 }
 
 /** Returns the sorted files that `downloadPackages` has put below `work`. */

@@ -11,6 +11,8 @@ import { createHash } from 'node:crypto'
 import { copyFileSync, mkdirSync, readFileSync, rmSync, utimesSync } from 'node:fs'
 import { join } from 'node:path'
 import { run, runAsProgram } from './command.ts'
+import { fetchEtcd } from './etcd.ts'
+import { type BuildOptions, parseWords } from './options.ts'
 import { built, project, sourceDate } from './project.ts'
 import { installModules, makeRootfs } from './rootfs.ts'
 import { openSource, workOf } from './source.ts'
@@ -28,17 +30,21 @@ export interface BuiltPlugin {
 }
 
 /** Builds the plugin for one architecture below `to`. @throws PackagingError */
-export function buildPlugin(target: Target, to: string = built): BuiltPlugin {
+export function buildPlugin(
+  target: Target,
+  to: string = built,
+  options: BuildOptions = {},
+): BuiltPlugin {
   const folder = join(to, target === nativeTarget() ? 'plugin' : `plugin-${target.name}`)
-  fill(folder, target, false)
+  fill(folder, target, options)
   return pack(folder, join(to, `plugin-${target.name}.tar`))
 }
 
 /** Builds one plugin for all architectures, as a release has it. @throws PackagingError */
-export function buildUniversal(): BuiltPlugin {
+export function buildUniversal(options: BuildOptions = {}): BuiltPlugin {
   const part = (name: Target['name']) => {
     const folder = join(workOf(findTarget(name)), 'plugin')
-    fill(folder, findTarget(name), true)
+    fill(folder, findTarget(name), { ...options, isRelease: true })
     return folder
   }
   const folder = join(built, 'plugin-universal')
@@ -46,13 +52,18 @@ export function buildUniversal(): BuiltPlugin {
   return pack(folder, `${folder}.tar`)
 }
 
-function fill(folder: string, target: Target, isRelease: boolean): void {
+function fill(
+  folder: string,
+  target: Target,
+  { isRelease = false, omitsEtcd }: BuildOptions,
+): void {
+  const etcd = omitsEtcd ? undefined : fetchEtcd(target, isRelease)
   const work = workOf(target)
   rmSync(folder, { recursive: true, force: true })
   mkdirSync(folder, { recursive: true })
   const modules = installModules(project, join(work, 'npm'), target)
   const source = openSource(target, isRelease)
-  makeRootfs(join(folder, 'rootfs'), { target, source, project, built, modules })
+  makeRootfs(join(folder, 'rootfs'), { target, source, etcd, project, built, modules })
   copyFileSync(join(project, 'plugin.json'), join(folder, 'config.json'))
 }
 
@@ -66,8 +77,8 @@ function pack(folder: string, archive: string): BuiltPlugin {
   return { folder, archive, archiveSize: bytes.length, digest }
 }
 
-function push(reference: string): void {
-  run('docker', ['plugin', 'create', reference, buildUniversal().folder])
+function push(reference: string, options: BuildOptions): void {
+  run('docker', ['plugin', 'create', reference, buildUniversal(options).folder])
   try {
     console.log(run('docker', ['plugin', 'push', reference]).trim())
   } finally {
@@ -76,14 +87,15 @@ function push(reference: string): void {
 }
 
 function main(words: readonly string[]): void {
-  const [first = ''] = words
-  if (first.includes('/') && words.length === 1) push(first)
-  else buildEach(words)
+  const { names, options } = parseWords(words)
+  const [first = ''] = names
+  if (first.includes('/') && names.length === 1) push(first, options)
+  else buildEach(names, options)
 }
 
-function buildEach(names: readonly string[]): void {
+function buildEach(names: readonly string[], options: BuildOptions): void {
   for (const target of names.length === 0 ? targets : names.map(findTarget)) {
-    const { folder, archive, archiveSize, digest } = buildPlugin(target)
+    const { folder, archive, archiveSize, digest } = buildPlugin(target, built, options)
     const size = `${(archiveSize / 1e6).toFixed(1)} MB`
     console.log(`${target.name}: ${folder}\n  ${archive} ${size}\n  sha256 ${digest}`)
   }

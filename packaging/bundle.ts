@@ -3,12 +3,12 @@
  * run them. Each `import()` stays a separate file, so the code of an unused feature is not loaded.
  */
 
-import { chmodSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { chmodSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join, relative } from 'node:path'
 import { build, type Plugin } from 'rolldown'
 import { runAsProgram } from './command.ts'
+import { licenseFilesOf, type Package } from './components.ts'
 import { about, bundled, project } from './project.ts'
-import type { Package } from './sbom.ts'
 
 /** The programs by the name of their file. Each is bundled separately, so that it contains only what it uses. */
 const entries = {
@@ -96,18 +96,35 @@ async function bundle(name: string, entry: string): Promise<readonly string[]> {
   return output.flatMap((file) => (file.type === 'chunk' ? file.moduleIds : []))
 }
 
-/** Writes the list of the packages that the modules belong to, and their licenses. */
+/** Vite bundles these into the console. */
+const ofConsole = ['elkjs', 'preact', 'tldts-core', 'tldts-icann'].map((name) =>
+  join(project, 'node_modules', name),
+)
+
+interface Manifest extends Package {
+  readonly author?: string | { readonly name: string }
+  readonly repository?: string | { readonly url: string }
+}
+
+/** Writes the list of the packages that the modules belong to, with their sources and licenses. */
 function describePackages(modules: readonly string[]): void {
   const folders = modules.flatMap(
     (id) => /^\/.*\/node_modules\/(@[^/]+\/)?[^/]+/.exec(id)?.[0] ?? [],
   )
   const packages = [...new Set(folders)].sort().map((folder) => {
     const read = (name: string) => readFileSync(join(folder, name), 'utf8').trim()
-    const { name, version, license }: Package = JSON.parse(read('package.json'))
-    const texts = readdirSync(folder).filter((one) => /^(LICEN[CS]E|NOTICE|COPYING)/i.test(one))
+    const { name, version, license, author, repository }: Manifest = JSON.parse(
+      read('package.json'),
+    )
+    const source =
+      typeof repository === 'object' ? repository.url : (repository ?? 'its npm package')
+    const texts = licenseFilesOf(folder).map(read)
+    const holder = typeof author === 'object' ? author.name : (author ?? 'The authors')
+    if (texts.length === 0)
+      texts.push(`${holder} published it under the ${license} license, without a license file.`)
     return {
       about: { name, version, license },
-      text: [`${name} ${version} (${license})`, ...texts.map(read)].join('\n\n'),
+      text: [`${name} ${version} (${license})\nSource: ${source}`, ...texts].join('\n\n'),
     }
   })
   const licenses = [...new Set(packages.map(({ text }) => text))].join(`\n\n${'-'.repeat(72)}\n\n`)
@@ -118,6 +135,6 @@ function describePackages(modules: readonly string[]): void {
 await runAsProgram(import.meta.url, async () => {
   rmSync(bundled, { recursive: true, force: true })
   const modules = await Promise.all(Object.entries(entries).map((entry) => bundle(...entry)))
-  describePackages(modules.flat())
+  describePackages([...modules.flat(), ...ofConsole])
   for (const path of Object.values(about().bin)) chmodSync(join(project, path), 0o755)
 })

@@ -2,17 +2,19 @@
 import { chmodSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { run, runAsProgram } from './command.ts'
+import { documents, npmComponents, putNode, writeComponents } from './components.ts'
 import { compress, documentsOf, maintainer, packDeb, writeFiles } from './dpkg.ts'
+import { fetchEtcd, putEtcd } from './etcd.ts'
 import { manualPage } from './manual.ts'
+import { type BuildOptions, parseWords } from './options.ts'
 import { about, built, project } from './project.ts'
-import { installModules, putAgent, putEtcd } from './rootfs.ts'
-import { fetchEtcd, fetchNode, glibcMin, workOf } from './source.ts'
+import { installModules, putAgent } from './rootfs.ts'
+import { fetchNode, glibcMin, workOf } from './source.ts'
 import { findTarget, type Target, targets } from './target.ts'
 import { copyFile, copyTree, filesBelow, normalize } from './tree.ts'
 import { unmanagedFiles } from './unmanaged.ts'
 
 const home = 'usr/lib/midonet'
-const documents = 'usr/share/doc/midonet'
 const settings = 'etc/midonet/midonet.json'
 
 /** Project files, keyed by their path in the package. */
@@ -28,23 +30,29 @@ const copied = {
 }
 
 const bundled = `
-The package includes Node.js (see copyright.node), etcd (see copyright.etcd) and
-npm packages, whose licenses are in /${home}/build/LICENSES.txt and
-in their folders in /${home}/node_modules.
+The package includes other software. README.components leads to its notices and
+its sources.
 `
 
 /** Builds the package in the folder `to` and returns its path. @throws PackagingError */
-export function buildDeb(target: Target, to: string = built, isRelease = false): string {
+export function buildDeb(
+  target: Target,
+  to: string = built,
+  { isRelease = false, omitsEtcd }: BuildOptions = {},
+): string {
+  const etcd = omitsEtcd ? undefined : fetchEtcd(target, isRelease)
   const work = workOf(target)
   const root = join(work, 'deb')
   rmSync(root, { recursive: true, force: true })
   const modules = installModules(project, join(work, 'npm'), target)
   putAgent(join(root, home), { project, built, modules, target })
-  const node = fetchNode(target)
-  copyFile(node, join(root, home, 'node'))
-  copyFile(join(node, '../../LICENSE'), join(root, documents, 'copyright.node'))
-  const etcd = fetchEtcd(target, isRelease)
-  putEtcd(join(root, home), join(root, documents, 'copyright.etcd'), etcd, target)
+  writeComponents(root, target, [
+    putNode(fetchNode(target), root, `${home}/node`),
+    ...npmComponents(root, home),
+    ...(etcd === undefined ? [] : putEtcd(etcd, { root, home, documents }, target)),
+  ])
+  if (omitsEtcd)
+    copyFile(join(project, 'packaging/debian/preinst-without-etcd'), join(root, 'DEBIAN/preinst'))
   for (const [path, from] of Object.entries(copied)) copyFile(join(project, from), join(root, path))
   for (const folder of ['docs', 'examples'])
     copyTree(join(project, folder), join(root, documents, folder), () => true)
@@ -99,7 +107,8 @@ Description: virtual switches and routers for containers over any IP network
 `
 }
 
-await runAsProgram(import.meta.url, (names) => {
+await runAsProgram(import.meta.url, (words) => {
+  const { names, options } = parseWords(words)
   for (const target of names.length === 0 ? targets : names.map(findTarget))
-    console.log(buildDeb(target))
+    console.log(buildDeb(target, built, options))
 })

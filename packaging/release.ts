@@ -8,12 +8,12 @@ import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync
 import { join } from 'node:path'
 import { buildUniversal } from './build.ts'
 import { run, runAsProgram } from './command.ts'
+import { readComponents } from './components.ts'
 import { buildDeb } from './deb.ts'
 import { PackagingError } from './error.ts'
 import { buildOpenStack } from './openstack.ts'
 import { about, built, project } from './project.ts'
 import { describeParts } from './sbom.ts'
-import { debianPartsOf } from './source.ts'
 import { targets } from './target.ts'
 import { commandOf, shardsWithoutPass } from './test-passes.ts'
 
@@ -83,12 +83,15 @@ function buildAll(to: string): string {
     if (name !== 'plugin-work') rmSync(join(built, name), { recursive: true })
   mkdirSync(to)
   run('npm', ['pack', '--ignore-scripts=false', '--pack-destination', to], { cwd: project })
-  for (const target of targets) buildDeb(target, to, true)
-  renameSync(buildUniversal().archive, join(to, `midonet-plugin-${version}.tar`))
+  for (const target of targets) buildDeb(target, to, { isRelease: true })
+  const plugin = buildUniversal()
+  renameSync(plugin.archive, join(to, `midonet-plugin-${version}.tar`))
   buildOpenStack(to)
   writeFileSync(
     join(to, `midonet-${version}.cdx.json`),
-    describeParts(targets.flatMap(debianPartsOf)),
+    describeParts(
+      targets.flatMap((target) => readComponents(join(plugin.folder, 'rootfs'), target)),
+    ),
   )
   const sumOf = (name: string) =>
     createHash('sha256')

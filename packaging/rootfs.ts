@@ -6,8 +6,16 @@
 import { mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { run } from './command.ts'
+import {
+  documents,
+  npmComponents,
+  putDebianNotices,
+  putNode,
+  writeComponents,
+} from './components.ts'
 import { isElf, readElf } from './elf.ts'
 import { PackagingError } from './error.ts'
+import { putEtcd } from './etcd.ts'
 import type { Source } from './source.ts'
 import type { Target } from './target.ts'
 import { copyFile, copyTree, filesBelow, findIn, normalize } from './tree.ts'
@@ -16,6 +24,8 @@ import { copyFile, copyTree, filesBelow, findIn, normalize } from './tree.ts'
 export interface RootfsSettings {
   readonly target: Target
   readonly source: Source
+  /** The folder of `fetchEtcd`, or undefined for a plugin without etcd. */
+  readonly etcd: string | undefined
   /** The working tree, with package.json and its lock. */
   readonly project: string
   /** The folder with the compiled agent. */
@@ -49,9 +59,15 @@ export function makeRootfs(to: string, settings: RootfsSettings): void {
   writeFileSync(join(to, 'etc/passwd'), 'root:x:0:0:root:/:/usr/sbin/nologin\n')
   putPrograms(to, settings)
   putAgent(join(to, home), settings)
-  putEtcd(join(to, home), join(to, home, 'copyright.etcd'), settings.source.etcd, settings.target)
+  const { source, etcd, target } = settings
+  const components = [
+    putNode(source.node, to, 'usr/bin/node'),
+    ...npmComponents(to, home),
+    ...(etcd === undefined ? [] : putEtcd(etcd, { root: to, home, documents }, target)),
+  ]
   copyFile(join(settings.project, 'packaging/host-command'), join(to, home, 'host-command'))
   putLibraries(to, settings)
+  writeComponents(to, target, [...components, ...putDebianNotices(to, source)])
   normalize(to, (path) => isProgram(path))
 }
 
@@ -61,7 +77,6 @@ export function isProgram(path: string): boolean {
 }
 
 function putPrograms(to: string, { source }: RootfsSettings): void {
-  copyFile(source.node, join(to, 'usr/bin/node'))
   for (const [path, names] of Object.entries(programs)) {
     copyFile(require(source.root, path), join(to, path))
     for (const name of names) symlinkSync(basename(path), join(to, dirname(path), name))
@@ -81,7 +96,7 @@ function require(root: string, path: string): string {
 /** Copies the agent, its console and its packages into the folder `agent`. */
 export function putAgent(
   agent: string,
-  { project, built, modules, target }: Omit<RootfsSettings, 'source'>,
+  { project, built, modules, target }: Omit<RootfsSettings, 'source' | 'etcd'>,
 ): void {
   const { name, version, license } = JSON.parse(readFileSync(join(project, 'package.json'), 'utf8'))
   const about = { name, version, license, type: 'module' }
@@ -93,13 +108,6 @@ export function putAgent(
   const cli = readFileSync(join(built, 'bundle/cli.js'), 'utf8')
   writeFileSync(join(agent, 'build/cli.js'), cli.replace(/^#!.*/, '#!/usr/bin/node'))
   copyTree(modules, join(agent, 'node_modules'), (path) => isUsed(path, target))
-}
-
-/** Copies the etcd server from the folder of `fetchEtcd` to where cluster/etcd/binary.ts looks for it. */
-export function putEtcd(agent: string, copyright: string, etcd: string, { node }: Target): void {
-  const root = join(etcd, 'root')
-  copyFile(require(root, 'usr/bin/etcd'), join(agent, 'libexec', node, 'etcd'))
-  copyFile(require(root, 'usr/share/doc/etcd-server/copyright'), copyright)
 }
 
 /** Returns false for the sources, types, documents and foreign binaries in npm packages. */

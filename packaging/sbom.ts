@@ -2,22 +2,16 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { run } from './command.ts'
+import type { Component, Package } from './components.ts'
 import { about, bundled, project, sourceDate } from './project.ts'
 import { nodeRelease } from './source.ts'
 
-/** Vite bundles these into the console, so they are not among the production packages. */
-const ofConsole = '#preact, #elkjs, [name^="tldts-"]'
-
-/** An npm package. */
-export interface Package {
-  readonly name: string
-  readonly version: string
-  readonly license?: string | undefined
-}
-
-/** Returns the reproducible document. `debian` contains package URLs. @throws PackagingError */
-export function describeParts(debian: readonly string[]): string {
-  const query = ['query', '--package-lock-only', `.prod:not(:root), ${ofConsole}`]
+/** Returns the reproducible document. `ofPlugin` provides the Debian packages. @throws PackagingError */
+export function describeParts(ofPlugin: readonly Component[]): string {
+  const debian = ofPlugin
+    .map(({ source }) => source)
+    .filter((source) => source.startsWith('pkg:deb/'))
+  const query = ['query', '--package-lock-only', '.prod:not(:root)']
   const packages: readonly Package[] = [
     ...JSON.parse(run('npm', query, { cwd: project })),
     ...JSON.parse(readFileSync(join(bundled, 'packages.json'), 'utf8')),

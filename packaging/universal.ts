@@ -8,6 +8,7 @@
 import { mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { run } from './command.ts'
+import { componentsFile } from './components.ts'
 import { isProgram } from './rootfs.ts'
 import { normalize } from './tree.ts'
 
@@ -25,6 +26,8 @@ export function joinPlugins(
   run('cp', ['-a', amd64, to])
   mkdirSync(join(root, own))
   run('mv', [join(root, 'usr/bin'), join(root, 'usr/sbin'), join(root, own)])
+  const list = join(root, componentsFile('amd64'))
+  writeFileSync(list, readFileSync(list, 'utf8').replace(/"usr(?=\/s?bin\/)/g, `"${own.slice(1)}`))
   // Libraries have a folder per architecture, and all other files are identical.
   run('cp', ['-a', '--remove-destination', join(arm64, 'rootfs'), to])
   symlinkSync(`${rootOnX86}${own}`, join(root, 'usr/local'))

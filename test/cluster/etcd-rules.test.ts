@@ -12,7 +12,7 @@ import { blamesData } from '../../cluster/etcd/corruption.ts'
 import { readStoredCluster } from '../../cluster/etcd/database.ts'
 import { saveRevocationList } from '../../cluster/etcd/revocation.ts'
 import { versionConflict } from '../../cluster/etcd/version.ts'
-import { checkEtcdVersion } from '../../packaging/source.ts'
+import { obstacleOf } from '../../packaging/etcd.ts'
 
 function folder(t: ExecutionContext): string {
   const path = fs.mkdtempSync(join(tmpdir(), 'midonet-etcd-'))
@@ -90,9 +90,14 @@ test('a full disk or a port in use does not count as damaged data', (t) => {
 })
 
 test('the packages bundle only a release of 3.5 that repairs the learners', (t) => {
-  t.notThrows(() => checkEtcdVersion('3.5.30-2'))
+  t.is(obstacleOf({ Version: '3.5.30-2', Depends: 'libc6 (>= 2.34)' }), undefined)
+  t.is(
+    obstacleOf({ Version: '3.5.30-2', Depends: 'libc6 (>= 2.38)' }),
+    'has one that needs glibc 2.38',
+  )
+  t.is(obstacleOf({}), 'has none')
   for (const version of ['3.5.16-4', '3.6.30-1'])
-    t.throws(() => checkEtcdVersion(version), { message: /needs 3\.5\.26/ })
+    t.is(obstacleOf({ Version: version }), `has ${version}`)
 })
 
 test.serial('an etcd that is missing, broken or too old is named as such', async (t) => {

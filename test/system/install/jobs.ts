@@ -7,6 +7,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/install/manual'], shards: ['install'] },
   { files: ['system/install/small-host'], shards: ['install'], needs: ['conda-compose'] },
   { files: ['system/install/plugin-build'], shards: ['default'], needs: ['plugin'] },
+  { files: ['system/install/deb-build'], shards: ['install'], isOnline: true },
   { files: ['system/install/package'], shards: ['install'], isOnline: true },
   {
     files: ['system/install/bare'],

@@ -1,4 +1,4 @@
-/** `npm run plugin` is reproducible. */
+/** `npm run plugin` is reproducible, and includes the notices of what it bundles. */
 import { createHash } from 'node:crypto'
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -6,7 +6,12 @@ import { join } from 'node:path'
 import test from 'ava'
 import { buildPlugin } from '../../../packaging/build.ts'
 import { nativeTarget } from '../../../packaging/target.ts'
-import { testPluginFolder } from '../../lab/built-plugin.ts'
+import { builtPlugin, testPluginFolder } from '../../lab/built-plugin.ts'
+import { assertNotices } from '../../lab/notices.ts'
+
+test('every file of the plugin has its notice, version and source', (t) => {
+  assertNotices(t, join(builtPlugin(), 'rootfs'))
+})
 
 test('a second build of the plugin has the same bytes, and fewer than 175 MB', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-plugin-'))

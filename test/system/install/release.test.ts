@@ -77,7 +77,7 @@ test.serial(
     const bill = readFileSync(`${first}/build/release/midonet-${version}.cdx.json`, 'utf8')
     for (const part of ['npm/koffi@', 'npm/preact@', 'generic/node@24', 'deb/debian/nftables@'])
       t.true(bill.includes(`pkg:${part}`), part)
-    for (const part of ['etcd-server@', 'golang-github-coreos-bbolt@'])
+    for (const part of ['etcd@', 'golang-github-coreos-bbolt@'])
       t.true(bill.includes(`pkg:deb/debian/${part}`), part)
     t.false(bill.includes('pkg:npm/ava@'))
     // With what was downloaded: Debian's packages may change at any moment.
