@@ -83,12 +83,9 @@ class Archive {
   }
 
   /** Unpacks packages into one folder, and returns it. */
-  extract(packages: readonly Control[]): string {
+  extract(packages: readonly string[]): string {
     const cwd = this.#work
-    run('apt-get', ['download', ...packages.flatMap(({ Package }) => Package ?? [])], {
-      cwd,
-      env: this.#env,
-    })
+    run('apt-get', ['download', ...packages], { cwd, env: this.#env })
     for (const file of readdirSync(cwd))
       if (file.endsWith('.deb')) run('dpkg-deb', ['-x', file, 'root'], { cwd })
     return join(cwd, 'root')
@@ -108,7 +105,7 @@ function unpack(to: string, archive: Archive, server: Control): void {
     ...source,
     binary: [server, ...candidates].find((control) => sourceOf(control).name === source.name),
   }))
-  const root = archive.extract(sources.flatMap(({ binary }) => binary ?? []))
+  const root = archive.extract(sources.flatMap(({ binary }) => binary?.Package ?? []))
   copyFile(join(root, 'usr/bin/etcd'), join(to, 'etcd'))
   for (const { name, version, binary } of sources) {
     const notice = binary && findIn(root, `usr/share/doc/${binary.Package}/copyright`)
