@@ -79,10 +79,12 @@ export function emitActions(
   a: Assembler,
   { withMiss, isTunnel, withFloods }: ActionSettings,
 ): void {
-  a.mov(slotIndex, 0).mov(entryCount, 0)
+  a.mov(slotIndex, 0)
+  a.mov(entryCount, 0)
   // These bytes are only read after `tunnelSrc6` has written them, but older verifiers cannot prove that.
   clearBlock(a, 24)
-  a.label('loop').load(u8, r1, action, 0)
+  a.label('loop')
+  a.load(u8, r1, action, 0)
   // The most common kinds are tested first. `end` and unknown kinds drop the packet.
   const { end, flood, lastPeer, last, hop, checkLength, recirculate, ...rarer } = slot
   const byUse = {
@@ -99,8 +101,10 @@ export function emitActions(
 
   a.label('advance')
   clobberTemporaries(a)
-  a.op('add', slotIndex, 1).when(slotIndex, 'ge', entry.slotCount, 'drop')
-  a.op('add', action, entry.slotSize).jump('loop')
+  a.op('add', slotIndex, 1)
+  a.when(slotIndex, 'ge', entry.slotCount, 'drop')
+  a.op('add', action, entry.slotSize)
+  a.jump('loop')
   emitNext(a)
   emitOutputs(a)
   if (withFloods) emitFloodSlot(a)
@@ -120,14 +124,20 @@ export function emitActions(
   // Without BTF, a port's program has one pass, so the verifier need not check `ct`.
   const withCt = withFloods || !withMiss
   if (withCt) emitRecirculate(a, withMiss)
-  else a.label('natRange').label('recirculate').mov(r0, shot)
+  else {
+    a.label('natRange')
+    a.label('recirculate')
+    a.mov(r0, shot)
+  }
   // The `execute` program has no flow lookup, so it sends a recirculated packet to the agent.
   if (withMiss) a.exit()
   else a.jump('miss')
 
   a.label('failed')
   count(a, table.failures)
-  a.label('drop').mov(r0, shot).exit()
+  a.label('drop')
+  a.mov(r0, shot)
+  a.exit()
   emitUpcalls(a, withMiss, isTunnel)
   emitLocate(a)
   emitTrack(a)
@@ -148,14 +158,16 @@ export function emitActions(
 function emitTracking(a: Assembler, mayUpcall: boolean): void {
   // Another slot always follows, so the verifier need not check the call for the last slot of each entry.
   a.label('track')
-    .label('checkReply')
-    .when(slotIndex, 'ge', entry.slotCount - 1, 'drop')
+  a.label('checkReply')
+  a.when(slotIndex, 'ge', entry.slotCount - 1, 'drop')
   callForSlot(a, 'trackConnection')
   a.when(r0, 'eq', trackResult.pass, 'advance')
   if (!mayUpcall) a.jump('drop')
   else {
     a.when(r0, 'eq', trackResult.stale, 'userspace')
-    a.load(u8, r1, action, 1).when(r1, 'ne', 0, 'userspace').jump('drop')
+    a.load(u8, r1, action, 1)
+    a.when(r1, 'ne', 0, 'userspace')
+    a.jump('drop')
   }
 }
 
@@ -165,13 +177,15 @@ function emitTracking(a: Assembler, mayUpcall: boolean): void {
  * predecessor.
  */
 function clobberTemporaries(a: Assembler): void {
-  a.load(u32, r1, skb, context.len).store(u64, fp, scratch, r1)
+  a.load(u32, r1, skb, context.len)
+  a.store(u64, fp, scratch, r1)
   for (let at = 0; at < 24; at += 8) a.store(u64, fp, stack.block + at, r1)
 }
 
 /** Zeroes `stack.block` from offset `from`, with an opaque zero as in extract.ts. Clobbers r1. */
 function clearBlock(a: Assembler, from: number): void {
-  a.load(u32, r1, skb, context.len).op('xor', r1, r1)
+  a.load(u32, r1, skb, context.len)
+  a.op('xor', r1, r1)
   for (let at = from; at < 48; at += 4) a.store(u32, fp, stack.block + at, r1)
 }
 
@@ -182,14 +196,20 @@ function clearBlock(a: Assembler, from: number): void {
  *   action = entries[action.payload].slots; slotIndex = 0; goto loop
  */
 function emitNext(a: Assembler): void {
-  a.label('next').op('add', entryCount, 1).when(entryCount, 'ge', chainMax, 'drop')
-  a.load(u32, r1, action, slotPayload).store(u32, fp, scratch, r1)
-  a.map(r1, 'entries').mov(r2, fp).op('add', r2, scratch).helper(helper.mapLookup)
+  a.label('next')
+  a.op('add', entryCount, 1)
+  a.when(entryCount, 'ge', chainMax, 'drop')
+  a.load(u32, r1, action, slotPayload)
+  a.store(u32, fp, scratch, r1)
+  a.map(r1, 'entries')
+  a.mov(r2, fp)
+  a.op('add', r2, scratch)
+  a.helper(helper.mapLookup)
   a.when(r0, 'eq', 0, 'drop')
-    .mov(action, r0)
-    .op('add', action, entry.slots)
-    .mov(slotIndex, 0)
-    .jump('loop')
+  a.mov(action, r0)
+  a.op('add', action, entry.slots)
+  a.mov(slotIndex, 0)
+  a.jump('loop')
 }
 
 /**
@@ -201,37 +221,48 @@ function emitNext(a: Assembler): void {
  *   outputs:   for each interface: clone_redirect(interface)
  */
 function emitOutputs(a: Assembler): void {
-  a.label('last').load(u32, r1, action, slotPayload)
+  a.label('last')
+  a.load(u32, r1, action, slotPayload)
   a.store(u32, skb, context.output, r1)
-  a.mov(r2, 0).helper(helper.redirect).exit()
+  a.mov(r2, 0)
+  a.helper(helper.redirect)
+  a.exit()
 
   // After redirect_peer the kernel does not check the destination address. It keeps the packet type from the
   // ingress port or, since Linux 6.13, assumes that the packet is for the peer.
-  pointAtFrame(a.label('lastPeer'), 6, 'last')
+  a.label('lastPeer')
+  pointAtFrame(a, 6, 'last')
   a.load(u32, r1, r3, 0)
-    .load(u32, r2, action, slotPayload + 4)
-    .when(r1, 'ne', r2, 'last')
+  a.load(u32, r2, action, slotPayload + 4)
+  a.when(r1, 'ne', r2, 'last')
   a.load(u16, r1, r3, 4)
-    .load(u16, r2, action, slotPayload + 8)
-    .when(r1, 'ne', r2, 'last')
-  a.mov(r1, skb).mov(r2, packetHost).helper(helper.changeType).when(r0, 'ne', 0, 'last')
+  a.load(u16, r2, action, slotPayload + 8)
+  a.when(r1, 'ne', r2, 'last')
+  a.mov(r1, skb)
+  a.mov(r2, packetHost)
+  a.helper(helper.changeType)
+  a.when(r0, 'ne', 0, 'last')
   // A veth pair would clear the mark, which has a meaning only in the namespace that has set it.
-  a.mov(r2, 0).store(u32, skb, context.mark, r2)
+  a.mov(r2, 0)
+  a.store(u32, skb, context.mark, r2)
   a.load(u32, r1, action, slotPayload)
   a.store(u32, skb, context.output, r1)
-  a.helper(helper.redirectPeer).exit()
+  a.helper(helper.redirectPeer)
+  a.exit()
 
   // A failed copy must not prevent the remaining copies.
   a.label('outputs')
   for (let index = 0; index < outputsMax; index++) {
     const sent = a.unique('sent')
-    a.load(u8, r1, action, 1).when(r1, 'le', index, 'advance')
+    a.load(u8, r1, action, 1)
+    a.when(r1, 'le', index, 'advance')
     a.mov(r1, skb)
-      .load(u32, r2, action, slotPayload + 4 * index)
-      .mov(r3, 0)
+    a.load(u32, r2, action, slotPayload + 4 * index)
+    a.mov(r3, 0)
     const field = context.copies[index]
     if (field !== undefined) a.store(u32, skb, field, r2)
-    a.helper(helper.cloneRedirect).when(r0, 'eq', 0, sent)
+    a.helper(helper.cloneRedirect)
+    a.when(r0, 'eq', 0, sent)
     count(a, table.failures)
     a.label(sent)
   }
@@ -247,25 +278,42 @@ function emitOutputs(a: Assembler): void {
  *   setArp:    if (ARP) store_bytes(l3 + 6, operation and addresses)
  */
 function emitEthernet(a: Assembler): void {
-  a.label('setEth').mov(r2, 0)
+  a.label('setEth')
+  a.mov(r2, 0)
   storeFromSlot(a, 12, 0)
 
-  a.label('pushVlan').mov(r1, skb).mov(r2, wireVlan).load(u32, r3, action, slotPayload)
-  a.helper(helper.vlanPush).when(r0, 'ne', 0, 'failed').jump('moved')
+  a.label('pushVlan')
+  a.mov(r1, skb)
+  a.mov(r2, wireVlan)
+  a.load(u32, r3, action, slotPayload)
+  a.helper(helper.vlanPush)
+  a.when(r0, 'ne', 0, 'failed')
+  a.jump('moved')
 
-  a.label('popVlan').load(u32, r1, skb, context.vlanPresent).when(r1, 'eq', 0, 'popInline')
-  a.load(u32, r1, skb, context.vlanProto).when(r1, 'ne', wireVlan, 'advance').jump('pop')
-  a.label('popInline').load(u32, r1, skb, context.len).when(r1, 'lt', 18, 'advance').mov(r2, 12)
+  a.label('popVlan')
+  a.load(u32, r1, skb, context.vlanPresent)
+  a.when(r1, 'eq', 0, 'popInline')
+  a.load(u32, r1, skb, context.vlanProto)
+  a.when(r1, 'ne', wireVlan, 'advance')
+  a.jump('pop')
+  a.label('popInline')
+  a.load(u32, r1, skb, context.len)
+  a.when(r1, 'lt', 18, 'advance')
+  a.mov(r2, 12)
   loadToScratch(a, 2)
   a.when(r1, 'ne', wireVlan, 'advance')
-  a.label('pop').mov(r1, skb).helper(helper.vlanPop).when(r0, 'ne', 0, 'failed')
+  a.label('pop')
+  a.mov(r1, skb)
+  a.helper(helper.vlanPop)
+  a.when(r0, 'ne', 0, 'failed')
   a.label('moved')
   callLocate(a)
   a.jump('advance')
 
   a.label('setArp')
   require(a, etherTypeArp)
-  a.load(u32, r2, fp, headers.l3).op('add', r2, 6)
+  a.load(u32, r2, fp, headers.l3)
+  a.op('add', r2, 6)
   storeFromSlot(a, 22, recomputeChecksum)
 }
 
@@ -282,26 +330,40 @@ function emitHop(a: Assembler): void {
   const size = 14 + 12
   // The flow lookup has finished, so its key buffer is free.
   const header = stack.maskedKey
-  require(a.label('hop'), etherTypeIpv4, 'hopSlow')
-  a.load(u32, r1, fp, headers.l3).when(r1, 'ne', 14, 'hopSlow')
+  a.label('hop')
+  require(a, etherTypeIpv4, 'hopSlow')
+  a.load(u32, r1, fp, headers.l3)
+  a.when(r1, 'ne', 14, 'hopSlow')
   pointAtFrame(a, size, 'hopSlow')
   copy(a, [action, hopAddresses], [fp, header], 12)
   copy(a, [r3, 12], [fp, header + 12], 12)
-  a.load(u16, r1, r3, 24).store(u16, fp, header + 24, r1)
+  a.load(u16, r1, r3, 24)
+  a.store(u16, fp, header + 24, r1)
   changeTtl(a, header + ttlAt)
-  a.mov(r2, 0).pointAt(r3, header).mov(r4, size)
+  a.mov(r2, 0)
+  a.pointAt(r3, header)
+  a.mov(r4, size)
   storeBytes(a, 0)
   a.jump('advance')
 
-  a.label('hopSlow').mov(r2, 0).mov(r3, action).op('add', r3, hopAddresses).mov(r4, 12)
+  a.label('hopSlow')
+  a.mov(r2, 0)
+  a.mov(r3, action)
+  a.op('add', r3, hopAddresses)
+  a.mov(r4, 12)
   storeBytes(a, 0)
   a.jump('setTtl')
 }
 
 /** Replaces the TTL at a stack offset, and leaves the new value in r2. Clobbers r3. */
 function storeTtl(a: Assembler, at: number): void {
-  a.load(u8, r2, fp, at).load(u8, r3, action, 1).op('and', r2, r3)
-  a.load(u8, r3, action, slotPayload).op('add', r2, r3).op('and', r2, 0xff).store(u8, fp, at, r2)
+  a.load(u8, r2, fp, at)
+  a.load(u8, r3, action, 1)
+  a.op('and', r2, r3)
+  a.load(u8, r3, action, slotPayload)
+  a.op('add', r2, r3)
+  a.op('and', r2, 0xff)
+  a.store(u8, fp, at, r2)
 }
 
 /** Writes the slot's TTL into a stack copy of the TTL, protocol and checksum fields. Clobbers r1 to r3. */
@@ -309,14 +371,22 @@ function changeTtl(a: Assembler, at: number): void {
   a.load(u16, r1, fp, at)
   storeTtl(a, at)
   a.load(u8, r3, fp, at + 1)
-    .op('shl', r3, 8)
-    .op('or', r2, r3)
-    .load(u16, r3, fp, at + 2)
+  a.op('shl', r3, 8)
+  a.op('or', r2, r3)
+  a.load(u16, r3, fp, at + 2)
   // RFC 1624, equation 3: HC' = ~(~HC + ~m + m'). The result is independent of byte order.
-  a.op('xor', r1, 0xffff).op('xor', r3, 0xffff).op('add', r3, r1).op('add', r3, r2)
-  for (let fold = 0; fold < 2; fold++)
-    a.mov(r1, r3).op('shr', r1, 16).op('and', r3, 0xffff).op('add', r3, r1)
-  a.op('xor', r3, 0xffff).store(u16, fp, at + 2, r3)
+  a.op('xor', r1, 0xffff)
+  a.op('xor', r3, 0xffff)
+  a.op('add', r3, r1)
+  a.op('add', r3, r2)
+  for (let fold = 0; fold < 2; fold++) {
+    a.mov(r1, r3)
+    a.op('shr', r1, 16)
+    a.op('and', r3, 0xffff)
+    a.op('add', r3, r1)
+  }
+  a.op('xor', r3, 0xffff)
+  a.store(u16, fp, at + 2, r3)
 }
 
 /**
@@ -328,10 +398,15 @@ function emitIpBytes(a: Assembler): void {
   a.label('setTtl')
   require(a, etherTypeIpv4, 'setHopLimit')
   // TTL and protocol directly precede the checksum, so one load and one store suffice.
-  a.load(u32, r2, fp, headers.l3).op('add', r2, 8)
+  a.load(u32, r2, fp, headers.l3)
+  a.op('add', r2, 8)
   loadToScratch(a, 4)
   changeTtl(a, scratch)
-  a.load(u32, r2, fp, headers.l3).op('add', r2, 8).mov(r3, fp).op('add', r3, scratch).mov(r4, 4)
+  a.load(u32, r2, fp, headers.l3)
+  a.op('add', r2, 8)
+  a.mov(r3, fp)
+  a.op('add', r3, scratch)
+  a.mov(r4, 4)
   storeBytes(a, 0)
   a.jump('advance')
 
@@ -340,11 +415,13 @@ function emitIpBytes(a: Assembler): void {
   a.load(u32, r2, fp, headers.l3)
   loadToScratch(a, 2)
   a.mov(r3, r1)
-    .load(u8, r1, action, slotPayload)
-    .store(u8, fp, scratch + 1, r1)
-  a.load(u16, r4, fp, scratch).mov(r5, 2)
+  a.load(u8, r1, action, slotPayload)
+  a.store(u8, fp, scratch + 1, r1)
+  a.load(u16, r4, fp, scratch)
+  a.mov(r5, 2)
   replaceIpChecksum(a)
-  a.load(u32, r2, fp, headers.l3).op('add', r2, 1)
+  a.load(u32, r2, fp, headers.l3)
+  a.op('add', r2, 1)
   storeFromSlot(a, 1, 0)
 }
 
@@ -355,10 +432,14 @@ function emitIpBytes(a: Assembler): void {
 function emitIpv6Bytes(a: Assembler): void {
   a.label('setHopLimit')
   require(a, etherTypeIpv6)
-  a.load(u32, r2, fp, headers.l3).op('add', r2, 6)
+  a.load(u32, r2, fp, headers.l3)
+  a.op('add', r2, 6)
   loadToScratch(a, 2)
   storeTtl(a, scratch + 1)
-  a.load(u32, r2, fp, headers.l3).op('add', r2, 6).pointAt(r3, scratch).mov(r4, 2)
+  a.load(u32, r2, fp, headers.l3)
+  a.op('add', r2, 6)
+  a.pointAt(r3, scratch)
+  a.mov(r4, 2)
   storeBytes(a, recomputeChecksum)
   a.jump('advance')
 
@@ -367,16 +448,22 @@ function emitIpv6Bytes(a: Assembler): void {
   a.load(u32, r2, fp, headers.l3)
   loadToScratch(a, 2)
   a.load(u8, r3, action, slotPayload)
-    .mov(r4, r3)
-    .op('shr', r4, 4)
-    .op('shl', r3, 4)
-    .op('and', r3, 0xf0)
-  a.load(u8, r1, fp, scratch).op('and', r1, 0xf0).op('or', r1, r4).store(u8, fp, scratch, r1)
+  a.mov(r4, r3)
+  a.op('shr', r4, 4)
+  a.op('shl', r3, 4)
+  a.op('and', r3, 0xf0)
+  a.load(u8, r1, fp, scratch)
+  a.op('and', r1, 0xf0)
+  a.op('or', r1, r4)
+  a.store(u8, fp, scratch, r1)
   a.load(u8, r1, fp, scratch + 1)
-    .op('and', r1, 0x0f)
-    .op('or', r1, r3)
-    .store(u8, fp, scratch + 1, r1)
-  a.load(u32, r2, fp, headers.l3).mov(r3, fp).op('add', r3, scratch).mov(r4, 2)
+  a.op('and', r1, 0x0f)
+  a.op('or', r1, r3)
+  a.store(u8, fp, scratch + 1, r1)
+  a.load(u32, r2, fp, headers.l3)
+  a.mov(r3, fp)
+  a.op('add', r3, scratch)
+  a.mov(r4, 2)
   storeBytes(a, recomputeChecksum)
   a.jump('advance')
 }
@@ -399,18 +486,35 @@ function emitAddresses6(a: Assembler): void {
     a.label(label)
     require(a, etherTypeIpv6)
     findChecksum(a, header, true)
-    a.store(u32, fp, scratch, r2).store(u32, fp, scratch + 4, r5)
-    a.load(u32, r2, fp, headers.l3).op('add', r2, offset).mov(r1, skb)
-    a.mov(r3, fp).op('add', r3, stack.block).mov(r4, 16)
-    a.helper(helper.loadBytes).when(r0, 'ne', 0, 'failed')
-    a.mov(r1, fp).op('add', r1, stack.block).mov(r2, 16)
-    a.mov(r3, action).op('add', r3, slotPayload).mov(r4, 16).mov(r5, 0).helper(helper.csumDiff)
+    a.store(u32, fp, scratch, r2)
+    a.store(u32, fp, scratch + 4, r5)
+    a.load(u32, r2, fp, headers.l3)
+    a.op('add', r2, offset)
+    a.mov(r1, skb)
+    a.mov(r3, fp)
+    a.op('add', r3, stack.block)
+    a.mov(r4, 16)
+    a.helper(helper.loadBytes)
+    a.when(r0, 'ne', 0, 'failed')
+    a.mov(r1, fp)
+    a.op('add', r1, stack.block)
+    a.mov(r2, 16)
+    a.mov(r3, action)
+    a.op('add', r3, slotPayload)
+    a.mov(r4, 16)
+    a.mov(r5, 0)
+    a.helper(helper.csumDiff)
     a.mov(r4, r0)
-      .load(u32, r2, fp, scratch)
-      .load(u32, r5, fp, scratch + 4)
-    a.op('or', r5, pseudoHeader).mov(r3, 0).mov(r1, skb)
-    a.helper(helper.l4CsumReplace).when(r0, 'ne', 0, 'failed')
-    a.label(header).load(u32, r2, fp, headers.l3).op('add', r2, offset)
+    a.load(u32, r2, fp, scratch)
+    a.load(u32, r5, fp, scratch + 4)
+    a.op('or', r5, pseudoHeader)
+    a.mov(r3, 0)
+    a.mov(r1, skb)
+    a.helper(helper.l4CsumReplace)
+    a.when(r0, 'ne', 0, 'failed')
+    a.label(header)
+    a.load(u32, r2, fp, headers.l3)
+    a.op('add', r2, offset)
     storeFromSlot(a, 16, recomputeChecksum)
   }
 }
@@ -429,16 +533,23 @@ function emitAddresses(a: Assembler): void {
     const header = a.unique('header')
     a.label(label)
     require(a, etherTypeIpv4)
-    a.load(u32, r2, fp, headers.l3).op('add', r2, offset)
+    a.load(u32, r2, fp, headers.l3)
+    a.op('add', r2, offset)
     loadToScratch(a, 4)
     findChecksum(a, header)
     a.op('or', r5, pseudoHeader | 4)
-      .load(u32, r3, fp, scratch)
-      .load(u32, r4, action, slotPayload)
-    a.mov(r1, skb).helper(helper.l4CsumReplace).when(r0, 'ne', 0, 'failed')
-    a.label(header).load(u32, r3, fp, scratch).load(u32, r4, action, slotPayload).mov(r5, 4)
+    a.load(u32, r3, fp, scratch)
+    a.load(u32, r4, action, slotPayload)
+    a.mov(r1, skb)
+    a.helper(helper.l4CsumReplace)
+    a.when(r0, 'ne', 0, 'failed')
+    a.label(header)
+    a.load(u32, r3, fp, scratch)
+    a.load(u32, r4, action, slotPayload)
+    a.mov(r5, 4)
     replaceIpChecksum(a)
-    a.load(u32, r2, fp, headers.l3).op('add', r2, offset)
+    a.load(u32, r2, fp, headers.l3)
+    a.op('add', r2, offset)
     storeFromSlot(a, 4, 0)
   }
 }
@@ -455,16 +566,30 @@ function emitPorts(a: Assembler): void {
     ['setTpDst', 2],
   ] as const) {
     const isIp = a.unique('known')
-    a.label(label).load(u32, r1, fp, headers.kind).when(r1, 'eq', etherTypeIpv4, isIp)
-    a.when(r1, 'ne', etherTypeIpv6, 'advance').label(isIp)
-    a.load(u32, r2, fp, headers.l4).when(r2, 'eq', 0, 'advance').op('add', r2, offset)
+    a.label(label)
+    a.load(u32, r1, fp, headers.kind)
+    a.when(r1, 'eq', etherTypeIpv4, isIp)
+    a.when(r1, 'ne', etherTypeIpv6, 'advance')
+    a.label(isIp)
+    a.load(u32, r2, fp, headers.l4)
+    a.when(r2, 'eq', 0, 'advance')
+    a.op('add', r2, offset)
     // A truncated transport header has no port to set.
-    a.mov(r1, skb).mov(r3, fp).op('add', r3, scratch).mov(r4, 2)
-    a.helper(helper.loadBytes).when(r0, 'ne', 0, 'advance')
+    a.mov(r1, skb)
+    a.mov(r3, fp)
+    a.op('add', r3, scratch)
+    a.mov(r4, 2)
+    a.helper(helper.loadBytes)
+    a.when(r0, 'ne', 0, 'advance')
     findChecksum(a, 'advance')
-    a.op('or', r5, 2).load(u16, r3, fp, scratch).load(u16, r4, action, slotPayload)
-    a.mov(r1, skb).helper(helper.l4CsumReplace).when(r0, 'ne', 0, 'failed')
-    a.load(u32, r2, fp, headers.l4).op('add', r2, offset)
+    a.op('or', r5, 2)
+    a.load(u16, r3, fp, scratch)
+    a.load(u16, r4, action, slotPayload)
+    a.mov(r1, skb)
+    a.helper(helper.l4CsumReplace)
+    a.when(r0, 'ne', 0, 'failed')
+    a.load(u32, r2, fp, headers.l4)
+    a.op('add', r2, offset)
     storeFromSlot(a, 2, 0)
   }
 }
@@ -477,13 +602,21 @@ function emitPorts(a: Assembler): void {
 function emitTunnel(a: Assembler): void {
   a.label('setTunnel')
   clearBlock(a, 0)
-  a.load(u32, r1, action, slotPayload).store(u32, fp, stack.block, r1)
-  a.load(u32, r1, action, slotPayload + 4).store(u32, fp, stack.block + tunnelKey.remote, r1)
-  a.load(u32, r1, action, slotPayload + 8).store(u32, fp, stack.block + tunnelKey.local, r1)
+  a.load(u32, r1, action, slotPayload)
+  a.store(u32, fp, stack.block, r1)
+  a.load(u32, r1, action, slotPayload + 4)
+  a.store(u32, fp, stack.block + tunnelKey.remote, r1)
+  a.load(u32, r1, action, slotPayload + 8)
+  a.store(u32, fp, stack.block + tunnelKey.local, r1)
   a.store(u8, fp, stack.block + tunnelKey.ttl, tunnelKey.defaultTtl)
   for (const size of tunnelKey.sizes) {
-    a.mov(r1, skb).mov(r2, fp).op('add', r2, stack.block).mov(r3, size)
-    a.mov(r4, tunnelFlags.zeroChecksum).helper(helper.setTunnelKey).when(r0, 'eq', 0, 'advance')
+    a.mov(r1, skb)
+    a.mov(r2, fp)
+    a.op('add', r2, stack.block)
+    a.mov(r3, size)
+    a.mov(r4, tunnelFlags.zeroChecksum)
+    a.helper(helper.setTunnelKey)
+    a.when(r0, 'eq', 0, 'advance')
   }
   a.jump('failed')
 }
@@ -494,18 +627,29 @@ function emitTunnel(a: Assembler): void {
  */
 function emitTunnel6(a: Assembler): void {
   a.label('tunnelSrc6')
-  for (let at = 0; at < 16; at += 4)
-    a.load(u32, r1, action, slotPayload + at).store(u32, fp, stack.block + tunnelKey.local + at, r1)
+  for (let at = 0; at < 16; at += 4) {
+    a.load(u32, r1, action, slotPayload + at)
+    a.store(u32, fp, stack.block + tunnelKey.local + at, r1)
+  }
   a.jump('advance')
 
-  a.label('setTunnel6').load(u32, r1, skb, context.len).op('xor', r1, r1)
+  a.label('setTunnel6')
+  a.load(u32, r1, skb, context.len)
+  a.op('xor', r1, r1)
   for (const at of [16, 20, 24]) a.store(u32, fp, stack.block + at, r1)
-  for (let at = 0; at < 20; at += 4)
-    a.load(u32, r1, action, slotPayload + at).store(u32, fp, stack.block + at, r1)
+  for (let at = 0; at < 20; at += 4) {
+    a.load(u32, r1, action, slotPayload + at)
+    a.store(u32, fp, stack.block + at, r1)
+  }
   a.store(u8, fp, stack.block + tunnelKey.ttl, tunnelKey.defaultTtl)
   for (const size of tunnelKey.sizes) {
-    a.mov(r1, skb).mov(r2, fp).op('add', r2, stack.block).mov(r3, size)
-    a.mov(r4, tunnelFlags.ipv6).helper(helper.setTunnelKey).when(r0, 'eq', 0, 'advance')
+    a.mov(r1, skb)
+    a.mov(r2, fp)
+    a.op('add', r2, stack.block)
+    a.mov(r3, size)
+    a.mov(r4, tunnelFlags.ipv6)
+    a.helper(helper.setTunnelKey)
+    a.when(r0, 'eq', 0, 'advance')
   }
   a.jump('failed')
 }
@@ -519,29 +663,56 @@ function emitTunnel6(a: Assembler): void {
  *   goto action[1] != 0 ? userspace : drop
  */
 function emitCheckLength(a: Assembler): void {
-  a.label('checkLength').load(u32, r1, skb, context.gsoSize).when(r1, 'eq', 0, 'lengthOfFrame')
-  a.load(u32, r2, fp, headers.l4).when(r2, 'ne', 0, 'lengthTransport')
+  a.label('checkLength')
+  a.load(u32, r1, skb, context.gsoSize)
+  a.when(r1, 'eq', 0, 'lengthOfFrame')
+  a.load(u32, r2, fp, headers.l4)
+  a.when(r2, 'ne', 0, 'lengthTransport')
   // This is IPv6 with an unknown upper-layer header.
-  a.load(u32, r2, fp, headers.l3).op('add', r2, 40)
-  a.label('lengthTransport').store(u64, fp, stack.block, r2)
-  a.load(u32, r1, fp, headers.proto).when(r1, 'eq', 17, 'lengthUdp').op('add', r2, 12)
-  a.mov(r1, skb).mov(r3, fp).op('add', r3, scratch).mov(r4, 1)
-  a.helper(helper.loadBytes).when(r0, 'ne', 0, 'lengthOfFrame')
-  a.load(u8, r2, fp, scratch).op('shr', r2, 4).op('shl', r2, 2).jump('lengthSegment')
-  a.label('lengthUdp').mov(r2, 8)
-  a.label('lengthSegment').load(u64, r1, fp, stack.block).op('add', r2, r1)
-  a.load(u32, r1, skb, context.gsoSize).op('add', r2, r1).jump('lengthUntagged')
-  a.label('lengthOfFrame').load(u32, r2, skb, context.len)
+  a.load(u32, r2, fp, headers.l3)
+  a.op('add', r2, 40)
+  a.label('lengthTransport')
+  a.store(u64, fp, stack.block, r2)
+  a.load(u32, r1, fp, headers.proto)
+  a.when(r1, 'eq', 17, 'lengthUdp')
+  a.op('add', r2, 12)
+  a.mov(r1, skb)
+  a.mov(r3, fp)
+  a.op('add', r3, scratch)
+  a.mov(r4, 1)
+  a.helper(helper.loadBytes)
+  a.when(r0, 'ne', 0, 'lengthOfFrame')
+  a.load(u8, r2, fp, scratch)
+  a.op('shr', r2, 4)
+  a.op('shl', r2, 2)
+  a.jump('lengthSegment')
+  a.label('lengthUdp')
+  a.mov(r2, 8)
+  a.label('lengthSegment')
+  a.load(u64, r1, fp, stack.block)
+  a.op('add', r2, r1)
+  a.load(u32, r1, skb, context.gsoSize)
+  a.op('add', r2, r1)
+  a.jump('lengthUntagged')
+  a.label('lengthOfFrame')
+  a.load(u32, r2, skb, context.len)
   // A VLAN tag in the frame does not count.
-  a.label('lengthUntagged').load(u32, r1, fp, headers.l3).when(r1, 'ne', 18, 'lengthCompare')
+  a.label('lengthUntagged')
+  a.load(u32, r1, fp, headers.l3)
+  a.when(r1, 'ne', 18, 'lengthCompare')
   a.op('sub', r2, 4)
-  a.label('lengthCompare').load(u32, r1, action, slotPayload).when(r2, 'le', r1, 'advance')
-  a.load(u8, r1, action, 1).when(r1, 'ne', 0, 'userspace').jump('drop')
+  a.label('lengthCompare')
+  a.load(u32, r1, action, slotPayload)
+  a.when(r2, 'le', r1, 'advance')
+  a.load(u8, r1, action, 1)
+  a.when(r1, 'ne', 0, 'userspace')
+  a.jump('drop')
 }
 
 /** Jumps to `otherwise` unless the packet has the given EtherType. Clobbers r1. */
 function require(a: Assembler, kind: number, otherwise = 'advance'): void {
-  a.load(u32, r1, fp, headers.kind).when(r1, 'ne', kind, otherwise)
+  a.load(u32, r1, fp, headers.kind)
+  a.when(r1, 'ne', kind, otherwise)
 }
 
 /**
@@ -552,48 +723,79 @@ function findChecksum(a: Assembler, otherwise: string, withIcmp = false): void {
   const udp = a.unique('udp')
   const found = a.unique('found')
   const icmp = a.unique('icmp')
-  a.load(u32, r2, fp, headers.l4).when(r2, 'eq', 0, otherwise).load(u32, r4, skb, context.len)
-  a.load(u32, r1, fp, headers.proto).when(r1, 'eq', 17, udp)
+  a.load(u32, r2, fp, headers.l4)
+  a.when(r2, 'eq', 0, otherwise)
+  a.load(u32, r4, skb, context.len)
+  a.load(u32, r1, fp, headers.proto)
+  a.when(r1, 'eq', 17, udp)
   if (withIcmp) a.when(r1, 'eq', 58, icmp)
   a.when(r1, 'ne', 6, otherwise)
-  a.mov(r1, r2).op('add', r1, 18).when(r1, 'gt', r4, otherwise)
-  a.op('add', r2, 16).mov(r5, 0).jump(found)
+  a.mov(r1, r2)
+  a.op('add', r1, 18)
+  a.when(r1, 'gt', r4, otherwise)
+  a.op('add', r2, 16)
+  a.mov(r5, 0)
+  a.jump(found)
   if (withIcmp) {
-    a.label(icmp).mov(r1, r2).op('add', r1, 4).when(r1, 'gt', r4, otherwise)
-    a.op('add', r2, 2).mov(r5, 0).jump(found)
+    a.label(icmp)
+    a.mov(r1, r2)
+    a.op('add', r1, 4)
+    a.when(r1, 'gt', r4, otherwise)
+    a.op('add', r2, 2)
+    a.mov(r5, 0)
+    a.jump(found)
   }
-  a.label(udp).mov(r1, r2).op('add', r1, 8).when(r1, 'gt', r4, otherwise)
-  a.op('add', r2, 6).mov(r5, zeroMeansNone)
+  a.label(udp)
+  a.mov(r1, r2)
+  a.op('add', r1, 8)
+  a.when(r1, 'gt', r4, otherwise)
+  a.op('add', r2, 6)
+  a.mov(r5, zeroMeansNone)
   a.label(found)
 }
 
 /** Points r3 at the frame. Jumps to `otherwise` unless `size` bytes are linear. Clobbers r1 and r2. */
 function pointAtFrame(a: Assembler, size: number, otherwise: string): void {
-  a.load(u32, r3, skb, context.data).load(u32, r2, skb, context.dataEnd)
-  a.mov(r1, r3).op('add', r1, size).when(r1, 'gt', r2, otherwise)
+  a.load(u32, r3, skb, context.data)
+  a.load(u32, r2, skb, context.dataEnd)
+  a.mov(r1, r3)
+  a.op('add', r1, size)
+  a.when(r1, 'gt', r2, otherwise)
 }
 
 /** Loads `size` bytes from packet offset r2 into `scratch` and into r1. */
 function loadToScratch(a: Assembler, size: 2 | 4): void {
-  a.mov(r1, skb).mov(r3, fp).op('add', r3, scratch).mov(r4, size)
-  a.helper(helper.loadBytes).when(r0, 'ne', 0, 'failed')
+  a.mov(r1, skb)
+  a.mov(r3, fp)
+  a.op('add', r3, scratch)
+  a.mov(r4, size)
+  a.helper(helper.loadBytes)
+  a.when(r0, 'ne', 0, 'failed')
   a.load(size === 2 ? u16 : u32, r1, fp, scratch)
 }
 
 /** Updates the IPv4 header checksum for a field of r5 bytes that changes from r3 to r4. */
 function replaceIpChecksum(a: Assembler): void {
-  a.load(u32, r2, fp, headers.l3).op('add', r2, 10).mov(r1, skb)
-  a.helper(helper.l3CsumReplace).when(r0, 'ne', 0, 'failed')
+  a.load(u32, r2, fp, headers.l3)
+  a.op('add', r2, 10)
+  a.mov(r1, skb)
+  a.helper(helper.l3CsumReplace)
+  a.when(r0, 'ne', 0, 'failed')
 }
 
 /** Stores the slot's payload at packet offset r2 and jumps to the next action. */
 function storeFromSlot(a: Assembler, size: number, flags: number): void {
-  a.mov(r3, action).op('add', r3, slotPayload).mov(r4, size)
+  a.mov(r3, action)
+  a.op('add', r3, slotPayload)
+  a.mov(r4, size)
   storeBytes(a, flags)
   a.jump('advance')
 }
 
 /** Stores r4 bytes from address r3 at packet offset r2. */
 function storeBytes(a: Assembler, flags: number): void {
-  a.mov(r1, skb).mov(r5, flags).helper(helper.storeBytes).when(r0, 'ne', 0, 'failed')
+  a.mov(r1, skb)
+  a.mov(r5, flags)
+  a.helper(helper.storeBytes)
+  a.when(r0, 'ne', 0, 'failed')
 }

@@ -19,9 +19,11 @@ const nodeIndex = -8
 export function emitFloodSlot(a: Assembler): void {
   a.label('flood')
   for (let index = 0; index < outputsMax; index++) {
-    a.load(u8, r1, action, 1).when(r1, 'le', index, 'advance')
+    a.load(u8, r1, action, 1)
+    a.when(r1, 'le', index, 'advance')
     a.load(u32, r2, action, slotPayload + 4 * index)
-    a.mov(r1, skb).call('floodList')
+    a.mov(r1, skb)
+    a.call('floodList')
   }
   a.jump('advance')
 }
@@ -38,17 +40,25 @@ export function emitFloodFunctions(a: Assembler): void {
   forEachItem(a, () => a.call('floodBlock'))
 
   beginFunction(a, 'floodBlock')
-  a.load(u32, r4, node, floodNode.tunnelFlags).when(r4, 'eq', 0, '.send')
+  a.load(u32, r4, node, floodNode.tunnelFlags)
+  a.when(r4, 'eq', 0, '.send')
   for (const size of tunnelKey.sizes) {
-    a.mov(r1, skb).mov(r2, node).op('add', r2, floodNode.tunnelKey).mov(r3, size)
+    a.mov(r1, skb)
+    a.mov(r2, node)
+    a.op('add', r2, floodNode.tunnelKey)
+    a.mov(r3, size)
     a.load(u32, r4, node, floodNode.tunnelFlags)
-    a.helper(helper.setTunnelKey).when(r0, 'eq', 0, '.send')
+    a.helper(helper.setTunnelKey)
+    a.when(r0, 'eq', 0, '.send')
   }
   count(a, table.failures)
-  a.jump('.done').label('.send')
+  a.jump('.done')
+  a.label('.send')
   forEachItem(a, () => {
     const sent = a.unique('sent')
-    a.mov(r3, 0).helper(helper.cloneRedirect).when(r0, 'eq', 0, sent)
+    a.mov(r3, 0)
+    a.helper(helper.cloneRedirect)
+    a.when(r0, 'eq', 0, sent)
     count(a, table.failures)
     a.label(sent)
   })
@@ -56,17 +66,26 @@ export function emitFloodFunctions(a: Assembler): void {
 
 /** Starts a function whose second argument is the index of its node. */
 function beginFunction(a: Assembler, name: string): void {
-  a.begin(name, 'global').mov(skb, r1).store(u32, fp, nodeIndex, r2)
-  a.map(r1, 'floods').pointAt(r2, nodeIndex).helper(helper.mapLookup)
-  a.when(r0, 'eq', 0, '.done').mov(node, r0)
+  a.begin(name, 'global')
+  a.mov(skb, r1)
+  a.store(u32, fp, nodeIndex, r2)
+  a.map(r1, 'floods')
+  a.pointAt(r2, nodeIndex)
+  a.helper(helper.mapLookup)
+  a.when(r0, 'eq', 0, '.done')
+  a.mov(node, r0)
 }
 
 /** Emits `body` for each item, with the context in r1 and the item in r2, and ends the function. */
 function forEachItem(a: Assembler, body: () => void): void {
   for (let index = 0; index < floodNode.itemsMax; index++) {
-    a.load(u32, r1, node, floodNode.count).when(r1, 'le', index, '.done')
-    a.mov(r1, skb).load(u32, r2, node, floodNode.items + 4 * index)
+    a.load(u32, r1, node, floodNode.count)
+    a.when(r1, 'le', index, '.done')
+    a.mov(r1, skb)
+    a.load(u32, r2, node, floodNode.items + 4 * index)
     body()
   }
-  a.label('.done').mov(r0, 0).exit()
+  a.label('.done')
+  a.mov(r0, 0)
+  a.exit()
 }

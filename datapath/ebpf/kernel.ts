@@ -121,7 +121,9 @@ export const kindNone = 1
 
 /** Increments a counter in the `table` map. Clobbers r1 and r2. */
 export function count(a: Assembler, counter: number): void {
-  a.mapValue(r1, 'table', counter).mov(r2, 1).atomicAdd(r1, 0, r2)
+  a.mapValue(r1, 'table', counter)
+  a.mov(r2, 1)
+  a.atomicAdd(r1, 0, r2)
 }
 
 /** Returns the stack offset of a word of the flow key. */

@@ -111,13 +111,23 @@ function hashOf({ code, relocations }: Program): string {
 /** Asks the kernel, because distributions backport features, and each architecture's compiler gets them separately. */
 function findExtensions(): Extensions {
   return {
-    fetch: accepts((a) => a.store(u32, fp, -4, 0).pointAt(r1, -4).increment(r0, r1)),
-    mayGoto: accepts((a) => a.mov(r0, 0).mayGoto('end').mov(r0, 1).label('end')),
+    fetch: accepts((a) => {
+      a.store(u32, fp, -4, 0)
+      a.pointAt(r1, -4)
+      return a.increment(r0, r1)
+    }),
+    mayGoto: accepts((a) => {
+      a.mov(r0, 0)
+      a.mayGoto('end')
+      a.mov(r0, 1)
+      return a.label('end')
+    }),
   }
 }
 
 function accepts(emit: (a: Assembler) => Assembler): boolean {
-  const a = emit(new Assembler({ fetch: true, mayGoto: true })).exit()
+  const a = emit(new Assembler({ fetch: true, mayGoto: true }))
+  a.exit()
   try {
     close(loadProgram('midonet_probe', { ...a.finish(), functions: [] }, {}))
     return true

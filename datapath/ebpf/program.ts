@@ -54,19 +54,26 @@ export function portProgram({ isTunnel, hasTypes, extensions }: ProgramSettings)
   // Without BTF the verifier checks each call separately, and a second one would come close to its limit.
   // A loop around the only call would keep it from pruning the search of lookup/program.ts.
   for (let pass = 0; pass < (hasTypes ? passesMax : 1); pass++) {
-    a.mov(r1, skb).mov(r2, r0).call('pass').op32('mov', r0, r0)
+    a.mov(r1, skb)
+    a.mov(r2, r0)
+    a.call('pass')
+    a.op32('mov', r0, r0)
     a.when(r0, 'lt', recircStateMin, 'done')
   }
   count(a, table.failures)
-  a.mov(r0, shot).label('done')
+  a.mov(r0, shot)
+  a.label('done')
   emitDelivery(a, { hasSighting: true, hasTypes })
 
-  a.begin('pass', 'global').mov(skb, r1).store(u32, fp, stack.recircState, r2)
+  a.begin('pass', 'global')
+  a.mov(skb, r1)
+  a.store(u32, fp, stack.recircState, r2)
   emitExtract(a)
   if (isTunnel) emitTunnelKey(a)
   emitMergeRecircState(a)
   emitCpu(a)
-  a.load(u32, r1, fp, stack.recircState).when(r1, 'ge', recircStateMin, 'sensed')
+  a.load(u32, r1, fp, stack.recircState)
+  a.when(r1, 'ge', recircStateMin, 'sensed')
   callSensor(a)
   a.label('sensed')
   emitSplitCheck(a)
@@ -93,12 +100,16 @@ export function executeProgram(withFloods: boolean): Program {
   emitDelivery(a, { hasSighting: false, hasTypes: withFloods })
 
   a.begin('pass', 'global')
-  a.mov(skb, r1).load(u32, r1, skb, context.mark)
+  a.mov(skb, r1)
+  a.load(u32, r1, skb, context.mark)
   // Ignore anything else that the kernel sends on this interface.
   a.when(r1, 'ne', executeMark, 'drop')
-  a.mov(r1, 0).store(u32, skb, context.mark, r1)
+  a.mov(r1, 0)
+  a.store(u32, skb, context.mark, r1)
   callLocate(a)
-  a.helper(helper.ktime).store(u64, fp, stack.now, r0).store(u32, fp, stack.scratch, 0)
+  a.helper(helper.ktime)
+  a.store(u64, fp, stack.now, r0)
+  a.store(u32, fp, stack.scratch, 0)
   emitFirstAction(a)
   emitActions(a, { withMiss: false, isTunnel: false, withFloods })
   return a.finish()
@@ -106,6 +117,10 @@ export function executeProgram(withFloods: boolean): Program {
 
 /** Points `action` at the first slot of the entry whose index is in `stack.scratch`. */
 function emitFirstAction(a: Assembler): void {
-  a.map(r1, 'entries').pointAt(r2, stack.scratch).helper(helper.mapLookup)
-  a.when(r0, 'eq', 0, 'drop').mov(action, r0).op('add', action, entry.slots)
+  a.map(r1, 'entries')
+  a.pointAt(r2, stack.scratch)
+  a.helper(helper.mapLookup)
+  a.when(r0, 'eq', 0, 'drop')
+  a.mov(action, r0)
+  a.op('add', action, entry.slots)
 }

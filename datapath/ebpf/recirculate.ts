@@ -35,32 +35,43 @@ export const recircStateMin = 0x1_0000
  */
 export function emitRecirculate(a: Assembler, hasKey: boolean): void {
   a.label('natRange')
-  for (let at = 0; at < natRange.size; at += 4)
-    a.load(u32, r1, action, slotPayload + at).store(u32, fp, stack.natRange + at, r1)
+  for (let at = 0; at < natRange.size; at += 4) {
+    a.load(u32, r1, action, slotPayload + at)
+    a.store(u32, fp, stack.natRange + at, r1)
+  }
   a.jump('advance')
 
-  a.label('recirculate').load(u8, r0, action, ctSlot.flags).op('and', r0, ctFlags.ct)
+  a.label('recirculate')
+  a.load(u8, r0, action, ctSlot.flags)
+  a.op('and', r0, ctFlags.ct)
   a.when(r0, 'eq', 0, 'looked')
   callForSlot(a, 'lookUpConnection')
   a.when(r0, 'eq', 0, 'drop')
-    .label('looked')
-    .load(u8, r1, action, ctSlot.flags)
-    .op('and', r1, ctFlags.hash)
+  a.label('looked')
+  a.load(u8, r1, action, ctSlot.flags)
+  a.op('and', r1, ctFlags.hash)
   a.when(r1, 'eq', 0, 'hashed')
   // Hash the addresses and ports that this pass parsed. For `execute`, the agent has computed the hash.
   if (hasKey) emitHash(a, keyWordAt(ipSrcWord), 9)
   else a.load(u32, r3, action, ctSlot.hash)
-  a.op('shr', r3, 24).op('shl', r3, 8).op('or', r0, r3)
-  a.label('hashed').load(u16, r1, action, ctSlot.recirculation).when(r1, 'eq', 0, 'drop')
-  a.op('shl', r1, 16).op('or', r0, r1).store(u32, fp, stack.recircState, r0)
+  a.op('shr', r3, 24)
+  a.op('shl', r3, 8)
+  a.op('or', r0, r3)
+  a.label('hashed')
+  a.load(u16, r1, action, ctSlot.recirculation)
+  a.when(r1, 'eq', 0, 'drop')
+  a.op('shl', r1, 16)
+  a.op('or', r0, r1)
+  a.store(u32, fp, stack.recircState, r0)
 }
 
 /** Merges the recirculation state into the flow key. Clobbers r1. */
 export function emitMergeRecircState(a: Assembler): void {
-  a.load(u32, r1, fp, stack.recircState).when(r1, 'lt', recircStateMin, 'joined')
+  a.load(u32, r1, fp, stack.recircState)
+  a.when(r1, 'lt', recircStateMin, 'joined')
   a.store(u16, fp, keyWordAt(ethSrcHighWord) + 2, r1)
-    .op('shr', r1, 16)
-    .store(u16, fp, keyWordAt(ethDstHighWord) + 2, r1)
+  a.op('shr', r1, 16)
+  a.store(u16, fp, keyWordAt(ethDstHighWord) + 2, r1)
   // The waypoint stands for the tunnel, so one flow can serve the packets of all hosts. The zero is opaque.
   a.op('xor', r1, r1)
   for (const at of [tunnelIdWord, tunnelSrcWord]) a.store(u32, fp, keyWordAt(at), r1)

@@ -39,26 +39,44 @@ export function emitUpcalls(a: Assembler, isPortProgram: boolean, isTunnel: bool
   if (isPortProgram) {
     a.label('miss')
     count(a, table.misses)
-    a.mov(reason, 0).jump('upcall').label('userspace').mov(reason, 1).label('upcall')
+    a.mov(reason, 0)
+    a.jump('upcall')
+    a.label('userspace')
+    a.mov(reason, 1)
+    a.label('upcall')
     emitLimit(a)
     emitShare(a)
     a.load(u32, r3, skb, context.ifindex)
   } else {
-    a.label('userspace').jump('drop')
-    a.label('miss').mov(reason, 0).mapValue(r3, 'table', table.executePort).load(u32, r3, r3, 0)
+    a.label('userspace')
+    a.jump('drop')
+    a.label('miss')
+    a.mov(reason, 0)
+    a.mapValue(r3, 'table', table.executePort)
+    a.load(u32, r3, r3, 0)
   }
   emitHeader(a, isTunnel)
   emitHeadroom(a)
-  a.mov(r1, skb).mov(r2, 0).mov(r3, fp).op('add', r3, stack.block)
-  a.mov(r4, upcallHeader.size).mov(r5, 0)
-  a.helper(helper.storeBytes).when(r0, 'ne', 0, 'lost')
+  a.mov(r1, skb)
+  a.mov(r2, 0)
+  a.mov(r3, fp)
+  a.op('add', r3, stack.block)
+  a.mov(r4, upcallHeader.size)
+  a.mov(r5, 0)
+  a.helper(helper.storeBytes)
+  a.when(r0, 'ne', 0, 'lost')
   count(a, table.upcalls)
-  a.mapValue(r1, 'table', table.upcallPort).load(u32, r1, r1, 0).mov(r2, 0)
-  a.helper(helper.redirect).exit()
+  a.mapValue(r1, 'table', table.upcallPort)
+  a.load(u32, r1, r1, 0)
+  a.mov(r2, 0)
+  a.helper(helper.redirect)
+  a.exit()
 
   if (isPortProgram) {
     // Two processors may count at once, which only makes the port's count a little low.
-    a.label('limited').load(u32, r1, port, portState.lost).op('add', r1, 1)
+    a.label('limited')
+    a.load(u32, r1, port, portState.lost)
+    a.op('add', r1, 1)
     a.store(u32, port, portState.lost, r1)
   }
   a.label('lost')
@@ -72,12 +90,23 @@ export function emitUpcalls(a: Assembler, isPortProgram: boolean, isTunnel: bool
  * is lost, because its receiver discards it.
  */
 function emitHeadroom(a: Assembler): void {
-  const grow = () => a.mov(r1, skb).mov(r2, upcallHeader.size).mov(r3, 0).helper(helper.changeHead)
-  grow().when(r0, 'eq', 0, 'roomy')
-  a.load(u32, r1, skb, context.len).when(r1, 'le', truncatedSize, 'lost')
-  a.mov(r1, skb).mov(r2, truncatedSize).mov(r3, 0)
-  a.helper(helper.changeTail).when(r0, 'ne', 0, 'lost')
-  grow().when(r0, 'ne', 0, 'lost')
+  const grow = () => {
+    a.mov(r1, skb)
+    a.mov(r2, upcallHeader.size)
+    a.mov(r3, 0)
+    a.helper(helper.changeHead)
+  }
+  grow()
+  a.when(r0, 'eq', 0, 'roomy')
+  a.load(u32, r1, skb, context.len)
+  a.when(r1, 'le', truncatedSize, 'lost')
+  a.mov(r1, skb)
+  a.mov(r2, truncatedSize)
+  a.mov(r3, 0)
+  a.helper(helper.changeTail)
+  a.when(r0, 'ne', 0, 'lost')
+  grow()
+  a.when(r0, 'ne', 0, 'lost')
   a.label('roomy')
 }
 
@@ -89,13 +118,25 @@ function emitHeadroom(a: Assembler): void {
  *   port.nextDue = due + interval
  */
 function emitLimit(a: Assembler): void {
-  a.load(u32, r1, skb, context.ifindex).store(u32, fp, stack.scratch, r1)
-  a.map(r1, 'ports').mov(r2, fp).op('add', r2, stack.scratch).helper(helper.mapLookup)
-  a.when(r0, 'eq', 0, 'lost').mov(port, r0)
-  a.helper(helper.ktime).mov(r1, r0).load(u64, r2, port, portState.nextDue)
-  a.when(r2, 'ge', r1, 'due').mov(r2, r1)
-  a.label('due').mov(r3, r1).op('add', r3, burstTolerance).when(r2, 'gt', r3, 'limited')
-  a.op('add', r2, interval).store(u64, port, portState.nextDue, r2)
+  a.load(u32, r1, skb, context.ifindex)
+  a.store(u32, fp, stack.scratch, r1)
+  a.map(r1, 'ports')
+  a.mov(r2, fp)
+  a.op('add', r2, stack.scratch)
+  a.helper(helper.mapLookup)
+  a.when(r0, 'eq', 0, 'lost')
+  a.mov(port, r0)
+  a.helper(helper.ktime)
+  a.mov(r1, r0)
+  a.load(u64, r2, port, portState.nextDue)
+  a.when(r2, 'ge', r1, 'due')
+  a.mov(r2, r1)
+  a.label('due')
+  a.mov(r3, r1)
+  a.op('add', r3, burstTolerance)
+  a.when(r2, 'gt', r3, 'limited')
+  a.op('add', r2, interval)
+  a.store(u64, port, portState.nextDue, r2)
 }
 
 /**
@@ -106,12 +147,20 @@ function emitLimit(a: Assembler): void {
  *   port.waiting++; port.position = upcalls
  */
 function emitShare(a: Assembler): void {
-  a.mapValue(r1, 'table', 0).load(u64, r2, r1, table.upcallsRead).load(u64, r3, r1, table.upcalls)
-  a.load(u32, r4, port, portState.waiting).load(u64, r1, port, portState.position)
-  a.when(r1, 'ge', r2, 'waiting').mov(r4, 0)
-  a.label('waiting').when(r4, 'lt', upcallsReserved, 'admitted')
-  a.op('add', r2, upcallsShared).when(r3, 'ge', r2, 'limited')
-  a.label('admitted').op('add', r4, 1).store(u32, port, portState.waiting, r4)
+  a.mapValue(r1, 'table', 0)
+  a.load(u64, r2, r1, table.upcallsRead)
+  a.load(u64, r3, r1, table.upcalls)
+  a.load(u32, r4, port, portState.waiting)
+  a.load(u64, r1, port, portState.position)
+  a.when(r1, 'ge', r2, 'waiting')
+  a.mov(r4, 0)
+  a.label('waiting')
+  a.when(r4, 'lt', upcallsReserved, 'admitted')
+  a.op('add', r2, upcallsShared)
+  a.when(r3, 'ge', r2, 'limited')
+  a.label('admitted')
+  a.op('add', r4, 1)
+  a.store(u32, port, portState.waiting, r4)
   a.store(u64, port, portState.position, r3)
 }
 
@@ -120,10 +169,14 @@ function emitHeader(a: Assembler, isTunnel: boolean): void {
   for (let at = 8; at < upcallHeader.size; at += 8) a.store(u64, fp, stack.block + at, 0)
   a.store(u32, fp, stack.block + upcallHeader.magic, upcallMagic)
   a.store(u32, fp, stack.block + upcallHeader.inPort, r3)
-  a.load(u32, r1, fp, stack.recircState).store(u32, fp, stack.block + upcallHeader.recircState, r1)
+  a.load(u32, r1, fp, stack.recircState)
+  a.store(u32, fp, stack.block + upcallHeader.recircState, r1)
   a.store(u8, fp, stack.block + upcallHeader.reason, reason)
-  a.load(u32, r1, skb, context.vlanPresent).store(u8, fp, stack.block + upcallHeader.tagged, r1)
+  a.load(u32, r1, skb, context.vlanPresent)
+  a.store(u8, fp, stack.block + upcallHeader.tagged, r1)
   if (!isTunnel) return
-  a.load(u32, r1, fp, stack.tunnel.id).store(u32, fp, stack.block + upcallHeader.tunnelId, r1)
-  a.load(u32, r1, fp, stack.tunnel.src).store(u32, fp, stack.block + upcallHeader.tunnelSrc, r1)
+  a.load(u32, r1, fp, stack.tunnel.id)
+  a.store(u32, fp, stack.block + upcallHeader.tunnelId, r1)
+  a.load(u32, r1, fp, stack.tunnel.src)
+  a.store(u32, fp, stack.block + upcallHeader.tunnelSrc, r1)
 }

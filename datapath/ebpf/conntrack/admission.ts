@@ -39,9 +39,12 @@ const noLimit = 0x7fff_ffff
 
 /** Jumps if no agent removes the expired connections. Clobbers r2 and r3. */
 export function whenUnattended(a: Assembler, label: string): Assembler {
-  a.mapValue(r2, 'table', table.countedAt).load(u64, r2, r2, 0)
-  a.load(u64, r3, fp, local.now).op('sub', r3, r2)
-  return nanoseconds(a, r2, countStaleMs).when(r3, 'sgt', r2, label)
+  a.mapValue(r2, 'table', table.countedAt)
+  a.load(u64, r2, r2, 0)
+  a.load(u64, r3, fp, local.now)
+  a.op('sub', r3, r2)
+  nanoseconds(a, r2, countStaleMs)
+  return a.when(r3, 'sgt', r2, label)
 }
 
 /**
@@ -57,26 +60,45 @@ export function emitAdmit(a: Assembler, tracker: Tracker, mark: Location): void 
   emitClassify(a, tracker, mark)
   a.when(r3, 'ne', zone.accepted, '.ofWorkload')
   setBits(a, local.flags, isProvisional | isForeign)
-  a.load(u32, r1, fp, local.protocol).when(r1, 'eq', protoTcp, '.needsRoom').jump('.admitted')
-
-  a.label('.ofWorkload').mapValue(r1, 'table', table.hasSoftLimits).load(u32, r1, r1, 0)
-  a.when(r1, 'eq', 0, '.needsRoom').load(u32, r1, fp, local.protocol)
-  a.when(r1, 'eq', protoUdp, '.exchange').when(r1, 'eq', protoIcmp, '.exchange')
-  a.when(r1, 'ne', protoIcmpv6, '.needsRoom').label('.exchange')
-  setBits(a, local.flags, isProvisional)
-  lookUp(a, 'zones', local.limitZone).when(r0, 'eq', 0, '.evictable')
-  // A neighbor's flood cannot evict these, so a quiet container always gets its answers.
-  loadUse(a).op('sub', r5, r4).op('sar', r5, 5)
-  a.load(u32, r1, r0, zone.exchanges).op('add', r1, 1).when(r1, 'sgt', r5, '.evictable')
-  a.store(u32, r0, zone.exchanges, r1).jump('.charge')
-  setBits(a.label('.evictable'), local.flags, isBrief).jump('.admitted')
-
-  emitCheck(a.label('.needsRoom'), '.refused')
-  loadPacketFlags(a, r1, isProvisional).when(r1, 'ne', 0, '.admitted')
-  emitCount(a, 1)
-  emitCharge(a.label('.charge'), entriesOf[tracker])
+  a.load(u32, r1, fp, local.protocol)
+  a.when(r1, 'eq', protoTcp, '.needsRoom')
   a.jump('.admitted')
-  emitRefusal(a.label('.refused'))
+
+  a.label('.ofWorkload')
+  a.mapValue(r1, 'table', table.hasSoftLimits)
+  a.load(u32, r1, r1, 0)
+  a.when(r1, 'eq', 0, '.needsRoom')
+  a.load(u32, r1, fp, local.protocol)
+  a.when(r1, 'eq', protoUdp, '.exchange')
+  a.when(r1, 'eq', protoIcmp, '.exchange')
+  a.when(r1, 'ne', protoIcmpv6, '.needsRoom')
+  a.label('.exchange')
+  setBits(a, local.flags, isProvisional)
+  lookUp(a, 'zones', local.limitZone)
+  a.when(r0, 'eq', 0, '.evictable')
+  // A neighbor's flood cannot evict these, so a quiet container always gets its answers.
+  loadUse(a)
+  a.op('sub', r5, r4)
+  a.op('sar', r5, 5)
+  a.load(u32, r1, r0, zone.exchanges)
+  a.op('add', r1, 1)
+  a.when(r1, 'sgt', r5, '.evictable')
+  a.store(u32, r0, zone.exchanges, r1)
+  a.jump('.charge')
+  a.label('.evictable')
+  setBits(a, local.flags, isBrief)
+  a.jump('.admitted')
+
+  a.label('.needsRoom')
+  emitCheck(a, '.refused')
+  loadPacketFlags(a, r1, isProvisional)
+  a.when(r1, 'ne', 0, '.admitted')
+  emitCount(a, 1)
+  a.label('.charge')
+  emitCharge(a, entriesOf[tracker])
+  a.jump('.admitted')
+  a.label('.refused')
+  emitRefusal(a)
   a.label('.admitted')
 }
 
@@ -86,11 +108,16 @@ export function emitPromote(a: Assembler, tracker: Tracker, otherwise: string): 
   emitCheck(a, '.unpromoted')
   emitCount(a, 1)
   emitCharge(a, entriesOf[tracker])
-  a.jump('.promoted').label('.unpromoted')
-  a.load(u32, r1, fp, local.protocol).when(r1, 'eq', protoTcp, '.refused')
-  a.mapValue(r1, 'table', table.hasSoftLimits).load(u32, r1, r1, 0)
-  a.when(r1, 'eq', 0, '.refused').jump(otherwise)
-  emitChanged(a.label('.promoted'))
+  a.jump('.promoted')
+  a.label('.unpromoted')
+  a.load(u32, r1, fp, local.protocol)
+  a.when(r1, 'eq', protoTcp, '.refused')
+  a.mapValue(r1, 'table', table.hasSoftLimits)
+  a.load(u32, r1, r1, 0)
+  a.when(r1, 'eq', 0, '.refused')
+  a.jump(otherwise)
+  a.label('.promoted')
+  emitChanged(a)
 }
 
 /** Subtracts the counted `conn`, which has closed. */
@@ -99,38 +126,56 @@ export function emitRelease(a: Assembler, tracker: Tracker): void {
   emitClassify(a, tracker, [conn, connection.mark])
   lookUp(a, 'zones', local.limitZone)
   emitCount(a, -1)
-  emitCharge(a.label('.released'), -entriesOf[tracker])
+  a.label('.released')
+  emitCharge(a, -entriesOf[tracker])
 }
 
 /** Makes the next sweep due. Only the first change after a pass writes to the shared word. */
 export function emitChanged(a: Assembler): void {
   const noted = a.unique('noted')
-  a.mapValue(r1, 'table', table.hasChanged).load(u32, r2, r1, 0).when(r2, 'ne', 0, noted)
-  a.store(u32, r1, 0, 1).label(noted)
+  a.mapValue(r1, 'table', table.hasChanged)
+  a.load(u32, r2, r1, 0)
+  a.when(r2, 'ne', 0, noted)
+  a.store(u32, r1, 0, 1)
+  a.label(noted)
 }
 
 /** Sets r3 and `countAt`. It implements `countOf` in packet/connection-life.ts. */
 function emitClassify(a: Assembler, tracker: Tracker, [base, markAt]: Location): void {
   const done = a.unique('classified')
-  a.load(u32, r1, fp, local.limitZone).load(u32, r2, ctAction, slotPayload)
-  a.mov(r3, tracker === 'ct' ? zone.translated : zone.elsewhere).when(r1, 'ne', r2, done)
+  a.load(u32, r1, fp, local.limitZone)
+  a.load(u32, r2, ctAction, slotPayload)
+  a.mov(r3, tracker === 'ct' ? zone.translated : zone.elsewhere)
+  a.when(r1, 'ne', r2, done)
   if (tracker === 'ct') a.mov(r3, zone.accepted)
   // The highest bit of the mark is `openedBy.peer`, and `zone.opened` is 0.
-  else a.load(u32, r3, base, markAt).op('shr', r3, 31).op('mul', r3, zone.accepted)
-  a.label(done).store(u32, fp, countAt, r3)
+  else {
+    a.load(u32, r3, base, markAt)
+    a.op('shr', r3, 31)
+    a.op('mul', r3, zone.accepted)
+  }
+  a.label(done)
+  a.store(u32, fp, countAt, r3)
 }
 
 /** Sets r3 to `hasSoftLimits`, r4 to the charged entries, which can be slightly negative, and r5 to the capacity. */
 function loadUse(a: Assembler): Assembler {
-  a.mapValue(r3, 'table', 0).load(u32, r5, r3, table.capacity)
-  a.load(u32, r4, r3, table.charged).op('shl', r4, 32).op('sar', r4, 32)
+  a.mapValue(r3, 'table', 0)
+  a.load(u32, r5, r3, table.capacity)
+  a.load(u32, r4, r3, table.charged)
+  a.op('shl', r4, 32)
+  a.op('sar', r4, 32)
   return a.load(u32, r3, r3, table.hasSoftLimits)
 }
 
 /** Jumps if no limit can apply soon. It keeps r0. */
 function whenCalm(a: Assembler, label: string): void {
   const busy = a.unique('busy')
-  loadUse(a).when(r3, 'eq', 0, busy).op('shr', r5, 2).when(r4, 'slt', r5, label).label(busy)
+  loadUse(a)
+  a.when(r3, 'eq', 0, busy)
+  a.op('shr', r5, 2)
+  a.when(r4, 'slt', r5, label)
+  a.label(busy)
 }
 
 /**
@@ -143,50 +188,95 @@ function emitCheck(a: Assembler, refused: string): void {
   const lent = a.unique('lent')
   const free = a.unique('free')
   const done = a.unique('checked')
-  whenCalm(a.mov(r0, 0), done)
-  whenUnattended(lookUp(a, 'zones', local.limitZone), done)
+  a.mov(r0, 0)
+  whenCalm(a, done)
+  lookUp(a, 'zones', local.limitZone)
+  whenUnattended(a, done)
   // r1 = the count, r2 = the limit.
-  a.mov(r1, 0).mov(r2, noLimit).when(r0, 'eq', 0, read)
-  pointAtCount(a).load(u32, r1, r2, 0).load(u32, r2, r0, zone.limit)
-  loadUse(a.label(read)).when(r1, 'lt', r2, within).when(r3, 'eq', 0, refused)
-  a.mov(r2, r5).op('shr', r2, 1).load(u32, r3, fp, local.protocol).when(r3, 'ne', protoTcp, lent)
-  a.op('mul', r2, 3).op('shr', r2, 1)
-  a.label(lent).when(r4, 'slt', r2, done).jump(refused)
+  a.mov(r1, 0)
+  a.mov(r2, noLimit)
+  a.when(r0, 'eq', 0, read)
+  pointAtCount(a)
+  a.load(u32, r1, r2, 0)
+  a.load(u32, r2, r0, zone.limit)
+  a.label(read)
+  loadUse(a)
+  a.when(r1, 'lt', r2, within)
+  a.when(r3, 'eq', 0, refused)
+  a.mov(r2, r5)
+  a.op('shr', r2, 1)
+  a.load(u32, r3, fp, local.protocol)
+  a.when(r3, 'ne', protoTcp, lent)
+  a.op('mul', r2, 3)
+  a.op('shr', r2, 1)
+  a.label(lent)
+  a.when(r4, 'slt', r2, done)
+  a.jump(refused)
 
-  a.label(within).mov(r2, r5).op('mul', r2, 3).op('shr', r2, 2).when(r4, 'slt', r2, done)
-  a.load(u32, r3, fp, countAt).when(r3, 'ne', zone.accepted, free)
-  a.op('mul', r5, 7).op('shr', r5, 3)
-  a.label(free).op('sub', r5, r4).op('mul', r5, 4).when(r1, 'slt', r5, done).jump(refused)
+  a.label(within)
+  a.mov(r2, r5)
+  a.op('mul', r2, 3)
+  a.op('shr', r2, 2)
+  a.when(r4, 'slt', r2, done)
+  a.load(u32, r3, fp, countAt)
+  a.when(r3, 'ne', zone.accepted, free)
+  a.op('mul', r5, 7)
+  a.op('shr', r5, 3)
+  a.label(free)
+  a.op('sub', r5, r4)
+  a.op('mul', r5, 4)
+  a.when(r1, 'slt', r5, done)
+  a.jump(refused)
   a.label(done)
 }
 
 /** Points r2 at the connection's count in the zone of r0. */
 function pointAtCount(a: Assembler): Assembler {
-  return a.load(u32, r1, fp, countAt).op('and', r1, zone.translated).mov(r2, r0).op('add', r2, r1)
+  a.load(u32, r1, fp, countAt)
+  a.op('and', r1, zone.translated)
+  a.mov(r2, r0)
+  return a.op('add', r2, r1)
 }
 
 /** Changes a count of the zone in r0, if any. Two CPUs may race, and the agent's next sweep corrects that. */
 function emitCount(a: Assembler, change: 1 | -1): void {
   const done = a.unique('counted')
-  pointAtCount(a.when(r0, 'eq', 0, done)).load(u32, r1, r2, 0)
+  a.when(r0, 'eq', 0, done)
+  pointAtCount(a)
+  a.load(u32, r1, r2, 0)
   if (change < 0) a.when(r1, 'eq', 0, done)
-  a.op('add', r1, change).store(u32, r2, 0, r1).label(done)
+  a.op('add', r1, change)
+  a.store(u32, r2, 0, r1)
+  a.label(done)
 }
 
 /** Adds to the CPU's number of charged entries, and moves a full batch to the table's. */
 function emitCharge(a: Assembler, entries: number): void {
   const done = a.unique('charged')
-  findCpu(a, done).load(u64, r1, r0, tracking.charged).op('add', r1, entries)
+  findCpu(a, done)
+  a.load(u64, r1, r0, tracking.charged)
+  a.op('add', r1, entries)
   a.store(u64, r0, tracking.charged, r1)
   a.when(r1, entries > 0 ? 'slt' : 'sgt', Math.sign(entries) * batch, done)
-  a.mapValue(r2, 'table', table.charged).atomicAdd(r2, 0, r1, u32)
-  a.store(u64, r0, tracking.charged, 0).label(done)
+  a.mapValue(r2, 'table', table.charged)
+  a.atomicAdd(r2, 0, r1, u32)
+  a.store(u64, r0, tracking.charged, 0)
+  a.label(done)
 }
 
 /** Notes a refusal for the zone in r0, or else for the table, and jumps to `.drop`. */
 function emitRefusal(a: Assembler): void {
-  a.load(u64, r2, fp, local.now).op('shr', r2, secondBits).when(r0, 'eq', 0, '.tableFull')
-  a.store(u32, r0, zone.refusedAt, r2).mov(r1, 1).atomicAdd(r0, zone.dropped, r1).jump('.drop')
-  a.label('.tableFull').mapValue(r0, 'table', table.refusedAt).load(u32, r1, r0, 0)
-  a.when(r1, 'eq', r2, '.drop').store(u32, r0, 0, r2).jump('.drop')
+  a.load(u64, r2, fp, local.now)
+  a.op('shr', r2, secondBits)
+  a.when(r0, 'eq', 0, '.tableFull')
+  a.store(u32, r0, zone.refusedAt, r2)
+  a.mov(r1, 1)
+  a.atomicAdd(r0, zone.dropped, r1)
+  a.jump('.drop')
+  a.label('.tableFull')
+  a.mapValue(r0, 'table', table.refusedAt)
+  a.load(u32, r1, r0, 0)
+  a.when(r1, 'eq', r2, '.drop')
+  a.store(u32, r0, 0, r2)
+  a.jump('.drop')
 }

@@ -89,16 +89,22 @@ export const local = {
 
 /** Calls one of the two functions for the slot at `action`. The result is in r0. */
 export function callForSlot(a: Assembler, name: 'trackConnection' | 'lookUpConnection'): void {
-  a.mov(r1, skb).pointAt(r2, stack.headers.at).mov(r3, action).call(name)
+  a.mov(r1, skb)
+  a.pointAt(r2, stack.headers.at)
+  a.mov(r3, action)
+  a.call(name)
 }
 
 /** Emits the function prologue. Leaves an opaque zero (see ebpf/extract.ts) in r5. */
 export function emitPrologue(a: Assembler, name: Parameters<typeof callForSlot>[1]): void {
-  a.begin(name).mov(skb, r1).mov(headers, r2).mov(ctAction, r3)
+  a.begin(name)
+  a.mov(skb, r1)
+  a.mov(headers, r2)
+  a.mov(ctAction, r3)
   a.load(u64, r0, headers, headerField.now)
-    .store(u64, fp, local.now, r0)
-    .mov(r5, r0)
-    .op('xor', r5, r5)
+  a.store(u64, fp, local.now, r0)
+  a.mov(r5, r0)
+  a.op('xor', r5, r5)
   const { ports, tcpFlags, sequence, acknowledgment, state, protocol } = local
   for (const at of [ports, tcpFlags, sequence, acknowledgment, local.flags, state, protocol])
     a.store(u32, fp, at, r5)
@@ -106,12 +112,15 @@ export function emitPrologue(a: Assembler, name: Parameters<typeof callForSlot>[
 
 /** Loads the given bits of `local.flags` into a register. */
 export function loadPacketFlags(a: Assembler, to: Register, bits: number): Assembler {
-  return a.load(u32, to, fp, local.flags).op('and', to, bits)
+  a.load(u32, to, fp, local.flags)
+  return a.op('and', to, bits)
 }
 
 /** Sets bits in a stack word. Clobbers r1. */
 export function setBits(a: Assembler, at: number, bits: Operand): Assembler {
-  return a.load(u32, r1, fp, at).op('or', r1, bits).store(u32, fp, at, r1)
+  a.load(u32, r1, fp, at)
+  a.op('or', r1, bits)
+  return a.store(u32, fp, at, r1)
 }
 
 /** Copies bytes from packet offset r2 to the stack. Jumps to `otherwise` if the packet is too short. */
@@ -121,8 +130,11 @@ export function loadBytes(
   otherwise = '.other',
   to: number = local.buffer,
 ): void {
-  a.mov(r1, skb).pointAt(r3, to).mov(r4, size)
-  a.helper(helper.loadBytes).when(r0, 'ne', 0, otherwise)
+  a.mov(r1, skb)
+  a.pointAt(r3, to)
+  a.mov(r4, size)
+  a.helper(helper.loadBytes)
+  a.when(r0, 'ne', 0, otherwise)
 }
 
 /** A memory location: a base register and an offset. */
@@ -135,8 +147,10 @@ export function copy(
   [to, otherAt]: Location,
   size: number,
 ): void {
-  for (let done = 0; done < size; done += 4)
-    a.load(u32, r1, from, at + done).store(u32, to, otherAt + done, r1)
+  for (let done = 0; done < size; done += 4) {
+    a.load(u32, r1, from, at + done)
+    a.store(u32, to, otherAt + done, r1)
+  }
 }
 
 /**
@@ -153,31 +167,41 @@ export function compare(
   for (let done = 0; done < size; ) {
     const isWide = size - done >= 8 && ((at + done) | (otherAt + done)) % 8 === 0
     const width = isWide ? u64 : u32
-    a.load(width, r1, left, at + done).load(width, r2, right, otherAt + done)
+    a.load(width, r1, left, at + done)
+    a.load(width, r2, right, otherAt + done)
     done += isWide ? 8 : 4
-    a.op('xor', r1, r2).op('or', r3, r1)
+    a.op('xor', r1, r2)
+    a.op('or', r3, r1)
   }
 }
 
 /** Swaps the two ports in r1. Clobbers r2. */
 export function swapPorts(a: Assembler): Assembler {
-  return a.mov(r2, r1).op32('shr', r1, 16).op32('shl', r2, 16).op('or', r1, r2)
+  a.mov(r2, r1)
+  a.op32('shr', r1, 16)
+  a.op32('shl', r2, 16)
+  return a.op('or', r1, r2)
 }
 
 /** Looks up a key on the stack. Sets r0 to the address of the value, or to 0. */
 export function lookUp(a: Assembler, map: string, key: number): Assembler {
-  return a.map(r1, map).pointAt(r2, key).helper(helper.mapLookup)
+  a.map(r1, map)
+  a.pointAt(r2, key)
+  return a.helper(helper.mapLookup)
 }
 
 /** Points r0 at the memory of the CPU. Clobbers bytes 12 to 15 of `local.buffer`. */
 export function findCpu(a: Assembler, otherwise: string): Assembler {
   const key = local.buffer + 12
-  a.helper(helper.cpu).store(u32, fp, key, r0)
-  return lookUp(a, 'cpus', key).when(r0, 'eq', 0, otherwise)
+  a.helper(helper.cpu)
+  a.store(u32, fp, key, r0)
+  lookUp(a, 'cpus', key)
+  return a.when(r0, 'eq', 0, otherwise)
 }
 
 /** Loads a duration in nanoseconds, which may not fit an immediate. Rounds up by at most about 1 ms. */
 export function nanoseconds(a: Assembler, to: Register, milliseconds: number): Assembler {
   const unit = 2 ** 20
-  return a.mov(to, Math.ceil((milliseconds * 1_000_000) / unit)).op('mul', to, unit)
+  a.mov(to, Math.ceil((milliseconds * 1_000_000) / unit))
+  return a.op('mul', to, unit)
 }

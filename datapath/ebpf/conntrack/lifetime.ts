@@ -51,43 +51,49 @@ const { assured, provisional, replied, reset, synced } = connectionFlags
 
 /** Jumps if `flags` are those of a closed connection. Clobbers r1. */
 export function whenClosed(a: Assembler, flags: Register, label: string): Assembler {
-  a.when(flags, 'set', reset, label).mov(r1, flags)
-  return a.op('and', r1, bothFins).when(r1, 'eq', bothFins, label)
+  a.when(flags, 'set', reset, label)
+  a.mov(r1, flags)
+  a.op('and', r1, bothFins)
+  return a.when(r1, 'eq', bothFins, label)
 }
 
 /** Jumps unless the packet is a TCP SYN without ACK. Clobbers r1. */
 export function unlessOpening(a: Assembler, label: string): Assembler {
-  a.load(u32, r1, fp, local.tcpFlags).op('and', r1, tcpSyn | tcpAck)
+  a.load(u32, r1, fp, local.tcpFlags)
+  a.op('and', r1, tcpSyn | tcpAck)
   return a.when(r1, 'ne', tcpSyn, label)
 }
 
 /** Jumps if the connection that `value` points to has expired. Clobbers r1 and r2. */
 export function whenExpired(a: Assembler, value: Register, label: string): Assembler {
-  a.load(u64, r1, value, connection.expiresAt).load(u64, r2, fp, local.now)
+  a.load(u64, r1, value, connection.expiresAt)
+  a.load(u64, r2, fp, local.now)
   return a.when(r2, 'gt', r1, label)
 }
 
 /** Looks up a live connection. Sets `conn`, and r5 to its flags. Jumps to `.new` if there is none. */
 export function emitFind(a: Assembler, key: number): void {
-  lookUp(a, 'connections', key).mov(conn, r0).when(conn, 'eq', 0, '.new')
-  whenExpired(a, conn, '.new').load(u16, r5, conn, connection.flags)
+  lookUp(a, 'connections', key)
+  a.mov(conn, r0)
+  a.when(conn, 'eq', 0, '.new')
+  whenExpired(a, conn, '.new')
+  a.load(u16, r5, conn, connection.flags)
   // A SYN replaces a connection that either side has closed.
   unlessOpening(a, '.live')
-    .when(r5, 'set', bothFins | reset, '.new')
-    .label('.live')
+  a.when(r5, 'set', bothFins | reset, '.new')
+  a.label('.live')
 }
 
 /** Jumps if the packet cannot start a connection. See `mayBegin` in packet/connection.ts. Clobbers r1. */
 export function unlessMayCreate(a: Assembler, tracker: Tracker, label: string): void {
-  loadPacketFlags(a, r1, packetFlags.isError | packetFlags.isEcho | packetFlags.isRequest).when(
-    r1,
-    'eq',
-    packetFlags.isEcho,
-    label,
-  )
-  a.when(r1, 'set', packetFlags.isError, label).load(u32, r1, fp, local.protocol)
-  a.when(r1, 'ne', protoTcp, '.mayBegin').load(u32, r1, fp, local.tcpFlags)
-  a.when(r1, 'set', tcpFin | tcpRst, label).op('and', r1, tcpSyn | tcpAck)
+  loadPacketFlags(a, r1, packetFlags.isError | packetFlags.isEcho | packetFlags.isRequest)
+  a.when(r1, 'eq', packetFlags.isEcho, label)
+  a.when(r1, 'set', packetFlags.isError, label)
+  a.load(u32, r1, fp, local.protocol)
+  a.when(r1, 'ne', protoTcp, '.mayBegin')
+  a.load(u32, r1, fp, local.tcpFlags)
+  a.when(r1, 'set', tcpFin | tcpRst, label)
+  a.op('and', r1, tcpSyn | tcpAck)
   if (tracker === 'track') a.when(r1, 'ne', tcpSyn, label)
   else a.when(r1, 'eq', tcpSyn | tcpAck, label)
   a.label('.mayBegin')
@@ -102,12 +108,15 @@ export function unlessMayCreate(a: Assembler, tracker: Tracker, label: string): 
  */
 export function emitInitialize(a: Assembler): void {
   loadPacketFlags(a, r1, packetFlags.isProvisional)
-    .op('shr', r1, Math.log2(packetFlags.isProvisional / provisional))
-    .op('or', r5, r1)
-  a.load(u64, r0, fp, local.now).op('shr', r0, createdShift)
-  unlessOpening(a, '.initialized').op('or', r5, synced)
+  a.op('shr', r1, Math.log2(packetFlags.isProvisional / provisional))
+  a.op('or', r5, r1)
+  a.load(u64, r0, fp, local.now)
+  a.op('shr', r0, createdShift)
+  unlessOpening(a, '.initialized')
+  a.op('or', r5, synced)
   emitSegmentEnd(a)
-  emitExpiry(a.label('.initialized'))
+  a.label('.initialized')
+  emitExpiry(a)
   a.store(u64, fp, local.buffer + connection.expiresAt, r2)
 }
 
@@ -124,26 +133,33 @@ export function emitUpdate(a: Assembler, tracker: Tracker): void {
   const reply = connection.other
   const isShared = tracker === 'track'
   a.store(u32, fp, local.oldFlags, r5)
-    .when(r5, 'set', reset, '.updated')
-    .when(r3, 'ne', 0, '.ofReply')
+  a.when(r5, 'set', reset, '.updated')
+  a.when(r3, 'ne', 0, '.ofReply')
   emitDirection(a, { isReply: false, numbersAt: origin, peerAt: isShared ? reply : undefined })
-  a.jump('.promote').label('.ofReply')
+  a.jump('.promote')
+  a.label('.ofReply')
   emitDirection(a, {
     isReply: true,
     ...(isShared ? { numbersAt: reply, peerAt: origin } : { numbersAt: origin, peerAt: undefined }),
   })
 
-  a.label('.promote').load(u16, r5, conn, connection.flags)
+  a.label('.promote')
+  a.load(u16, r5, conn, connection.flags)
   unlessSet(a, r5, provisional, '.refresh')
-  whenClosed(unlessSet(a, r5, assured, '.refresh'), r5, '.refresh')
+  unlessSet(a, r5, assured, '.refresh')
+  whenClosed(a, r5, '.refresh')
   emitPromote(a, tracker, '.refresh')
   a.load(u8, r1, conn, connection.flags)
-    .op('and', r1, ~provisional)
-    .store(u8, conn, connection.flags, r1)
-  emitExpiry(a.label('.refresh').load(u16, r5, conn, connection.flags))
+  a.op('and', r1, ~provisional)
+  a.store(u8, conn, connection.flags, r1)
+  a.label('.refresh')
+  a.load(u16, r5, conn, connection.flags)
+  emitExpiry(a)
   // The time changes once in a tick, and a write takes the cache line from the CPU of the other direction.
-  a.load(u64, r1, conn, connection.expiresAt).when(r1, 'eq', r2, '.updated')
-  a.store(u64, conn, connection.expiresAt, r2).label('.updated')
+  a.load(u64, r1, conn, connection.expiresAt)
+  a.when(r1, 'eq', r2, '.updated')
+  a.store(u64, conn, connection.expiresAt, r2)
+  a.label('.updated')
 }
 
 /**
@@ -156,19 +172,28 @@ function emitDirection(a: Assembler, direction: Direction): void {
   const other = a.unique('other')
   const write = a.unique('write')
   const done = a.unique('written')
-  a.load(u32, r1, fp, local.protocol).when(r1, 'ne', protoTcp, other)
+  a.load(u32, r1, fp, local.protocol)
+  a.when(r1, 'ne', protoTcp, other)
   emitSegment(a, direction, '.updated')
   a.jump(write)
 
-  a.label(other).mov(r3, direction.isReply ? repliedBit : 0)
-  unlessSet(a, r5, replied, write).load(u64, r1, fp, local.now).op('shr', r1, createdShift)
-  a.load(u32, r2, conn, connection.numbers + numbers.createdAt).op32('sub', r1, r2)
+  a.label(other)
+  a.mov(r3, direction.isReply ? repliedBit : 0)
+  unlessSet(a, r5, replied, write)
+  a.load(u64, r1, fp, local.now)
+  a.op('shr', r1, createdShift)
+  a.load(u32, r2, conn, connection.numbers + numbers.createdAt)
+  a.op32('sub', r1, r2)
   a.when(r1, 'le', Math.floor((streamAfterMs * 1_000_000) / 2 ** createdShift), write)
   a.op('or', r3, directionFlags.assured)
 
   const at = connection.flags + Number(direction.isReply)
-  a.label(write).load(u8, r1, conn, at).op('or', r3, r1).when(r3, 'eq', r1, done)
-  a.store(u8, conn, at, r3).label(done)
+  a.label(write)
+  a.load(u8, r1, conn, at)
+  a.op('or', r3, r1)
+  a.when(r3, 'eq', r1, done)
+  a.store(u8, conn, at, r3)
+  a.label(done)
 }
 
 /** Sets r2 to the expiry time for the flags in r5. This implements `lifetimeOf`. Clobbers r1. */
@@ -178,17 +203,35 @@ function emitExpiry(a: Assembler): void {
   const end = a.unique('end')
   const set = (milliseconds: number): Assembler => nanoseconds(a, r2, milliseconds)
   a.load(u32, r1, fp, local.protocol)
-  set(idleMs.icmp).when(r1, 'eq', protoIcmp, end).when(r1, 'eq', protoIcmpv6, end)
+  set(idleMs.icmp)
+  a.when(r1, 'eq', protoIcmp, end)
+  a.when(r1, 'eq', protoIcmpv6, end)
   a.when(r1, 'eq', protoUdp, udp)
-  set(idleMs.other).when(r1, 'ne', protoTcp, end)
-  set(idleMs.tcpReset).when(r5, 'set', reset, end).mov(r1, r5).op('and', r1, bothFins)
-  set(idleMs.tcpClosed).when(r1, 'eq', bothFins, end)
-  set(idleMs.tcpHalfClosed).when(r1, 'ne', 0, end).when(r5, 'set', provisional, halfOpen)
-  set(idleMs.tcp).when(r5, 'set', assured, end).label(halfOpen)
-  set(idleMs.tcpHalfOpen).when(r5, 'set', replied, end)
-  set(idleMs.tcpNew).jump(end).label(udp)
-  set(idleMs.udp).when(r5, 'set', assured, end)
-  set(idleMs.udpNew).label(end).load(u64, r1, fp, local.now).op('add', r2, r1)
+  set(idleMs.other)
+  a.when(r1, 'ne', protoTcp, end)
+  set(idleMs.tcpReset)
+  a.when(r5, 'set', reset, end)
+  a.mov(r1, r5)
+  a.op('and', r1, bothFins)
+  set(idleMs.tcpClosed)
+  a.when(r1, 'eq', bothFins, end)
+  set(idleMs.tcpHalfClosed)
+  a.when(r1, 'ne', 0, end)
+  a.when(r5, 'set', provisional, halfOpen)
+  set(idleMs.tcp)
+  a.when(r5, 'set', assured, end)
+  a.label(halfOpen)
+  set(idleMs.tcpHalfOpen)
+  a.when(r5, 'set', replied, end)
+  set(idleMs.tcpNew)
+  a.jump(end)
+  a.label(udp)
+  set(idleMs.udp)
+  a.when(r5, 'set', assured, end)
+  set(idleMs.udpNew)
+  a.label(end)
+  a.load(u64, r1, fp, local.now)
+  a.op('add', r2, r1)
 }
 
 /** The stack offset of the `datagrams` key, which `emitDatagramKey` builds over the packet's key. */
@@ -198,8 +241,8 @@ export const datagramKey = local.key + 4
 export function emitDatagramKey(a: Assembler, zoneAt: number, otherwise: string): void {
   emitDatagramId(a, otherwise)
   a.store(u32, fp, datagramKey + 4, r1)
-    .load(u32, r1, ctAction, zoneAt)
-    .store(u32, fp, datagramKey, r1)
+  a.load(u32, r1, ctAction, zoneAt)
+  a.store(u32, fp, datagramKey, r1)
 }
 
 /** Records a first fragment, with `local.state` and the tuple of `local.otherKey`. */
@@ -207,13 +250,20 @@ export function emitStoreFirstFragment(a: Assembler): void {
   copy(a, [fp, local.now], [fp, local.buffer + datagram.passedAt], 8)
   copy(a, [fp, local.state], [fp, local.buffer + datagram.state], 4)
   copy(a, [fp, local.otherKey + connectionKey.ports], [fp, local.buffer + datagram.other], 36)
-  a.map(r1, 'datagrams').pointAt(r2, datagramKey).pointAt(r3, local.buffer).mov(r4, 0)
+  a.map(r1, 'datagrams')
+  a.pointAt(r2, datagramKey)
+  a.pointAt(r3, local.buffer)
+  a.mov(r4, 0)
   a.helper(helper.mapUpdate)
 }
 
 /** Points r0 at the record of the first fragment. Jumps to `otherwise` if it is missing or too old. */
 export function emitFindFirstFragment(a: Assembler, otherwise: string): void {
-  lookUp(a, 'datagrams', datagramKey).when(r0, 'eq', 0, otherwise)
-  a.load(u64, r3, r0, datagram.passedAt).load(u64, r1, fp, local.now).op('sub', r1, r3)
-  nanoseconds(a, r2, fragmentMs).when(r1, 'sgt', r2, otherwise)
+  lookUp(a, 'datagrams', datagramKey)
+  a.when(r0, 'eq', 0, otherwise)
+  a.load(u64, r3, r0, datagram.passedAt)
+  a.load(u64, r1, fp, local.now)
+  a.op('sub', r1, r3)
+  nanoseconds(a, r2, fragmentMs)
+  a.when(r1, 'sgt', r2, otherwise)
 }

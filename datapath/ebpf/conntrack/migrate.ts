@@ -3,7 +3,7 @@ import { connectionFlags, openedBy } from '../../../packet/connection-life.ts'
 import type { BpfMap } from '../bpf.ts'
 import { connection } from '../layout.ts'
 
-/** The sizes of a value without `ct`, and without sequence numbers (472bb45). */
+/** The sizes of a value without `ct`, and without sequence numbers (before 0.1.0). */
 export const earlierValueSizes = [connection.owner, connection.numbers] as const
 
 /**

@@ -50,13 +50,23 @@ const { assured, replied } = connectionFlags
 
 /** Sets r0 to the sequence number that follows the segment. Clobbers r1. */
 export function emitSegmentEnd(a: Assembler): void {
-  a.load(u32, r0, fp, local.sequence).load(u32, r1, skb, context.len).op32('add', r0, r1)
-  a.load(u32, r1, headers, headerField.l4).op32('sub', r0, r1)
-  a.load(u16, r1, fp, local.padding).op32('sub', r0, r1)
-  a.load(u16, r1, fp, local.tcpFlags).op('shr', r1, 12).op('shl', r1, 2).op32('sub', r0, r1)
+  a.load(u32, r0, fp, local.sequence)
+  a.load(u32, r1, skb, context.len)
+  a.op32('add', r0, r1)
+  a.load(u32, r1, headers, headerField.l4)
+  a.op32('sub', r0, r1)
+  a.load(u16, r1, fp, local.padding)
+  a.op32('sub', r0, r1)
+  a.load(u16, r1, fp, local.tcpFlags)
+  a.op('shr', r1, 12)
+  a.op('shl', r1, 2)
+  a.op32('sub', r0, r1)
   // Add 1 if SYN or FIN is set. This is branch-free to save the verifier work.
-  a.load(u32, r1, fp, local.tcpFlags).op('and', r1, tcpSyn | tcpFin)
-  a.op('add', r1, 3).op('shr', r1, 2).op32('add', r0, r1)
+  a.load(u32, r1, fp, local.tcpFlags)
+  a.op('and', r1, tcpSyn | tcpFin)
+  a.op('add', r1, 3)
+  a.op('shr', r1, 2)
+  a.op32('add', r0, r1)
 }
 
 /**
@@ -69,13 +79,17 @@ export function emitSegment(a: Assembler, direction: Direction, ignored: string)
   const syn = a.unique('syn')
   const reset = a.unique('reset')
   const done = a.unique('segment')
-  a.mov(r3, 0).load(u32, r4, fp, local.tcpFlags).when(r4, 'set', tcpRst, reset)
+  a.mov(r3, 0)
+  a.load(u32, r4, fp, local.tcpFlags)
+  a.when(r4, 'set', tcpRst, reset)
   emitSegmentEnd(a)
   a.when(r4, 'set', tcpSyn, syn)
   emitData(a, direction, done)
-  a.jump(done).label(syn)
+  a.jump(done)
+  a.label(syn)
   emitSyn(a, direction, done)
-  a.jump(done).label(reset)
+  a.jump(done)
+  a.label(reset)
   emitReset(a, direction, ignored)
   a.label(done)
 }
@@ -93,26 +107,42 @@ function emitData(a: Assembler, direction: Direction, ignored: string): void {
   const repeated = a.unique('repeated')
   const acknowledge = a.unique('acknowledge')
   const recorded = a.unique('noted')
-  unlessSet(a, r4, tcpAck, ignored).when(r5, 'set', syncedBit(direction), synced)
+  unlessSet(a, r4, tcpAck, ignored)
+  a.when(r5, 'set', syncedBit(direction), synced)
   if (!isReply) unlessSet(a, r5, replied, ignored)
-  a.jump(advance).label(synced)
+  a.jump(advance)
+  a.label(synced)
   unlessSet(a, r5, replied, ignored)
   if (!isReply) {
     const established = a.unique('established')
     a.when(r5, 'set', assured, established)
-    unlessInWindow(a, numbersAt, tolerance.close, ignored).label(established)
+    unlessInWindow(a, numbersAt, tolerance.close, ignored)
+    a.label(established)
   }
   unlessInWindow(a, numbersAt, tolerance.window, ignored)
   // A retransmitted or reordered segment moves neither number back.
-  a.mov(r1, r0).load(u32, r2, conn, numbersAt + numbers.next)
-  a.op32('sub', r1, r2).op('shr', r1, 31).when(r1, 'ne', 0, repeated)
-  a.store(u32, conn, numbersAt + numbers.next, r0).label(repeated)
-  a.load(u32, r1, fp, local.acknowledgment).load(u32, r2, conn, numbersAt + numbers.acknowledged)
-  a.op32('sub', r1, r2).op('shr', r1, 31).when(r1, 'ne', 0, recorded).jump(acknowledge)
-  a.label(advance).store(u32, conn, numbersAt + numbers.next, r0)
-  a.label(acknowledge).load(u32, r1, fp, local.acknowledgment)
-  a.store(u32, conn, numbersAt + numbers.acknowledged, r1).label(recorded)
-  a.mov(r3, r4).op('and', r3, tcpFin).op('mul', r3, directionFlags.fin)
+  a.mov(r1, r0)
+  a.load(u32, r2, conn, numbersAt + numbers.next)
+  a.op32('sub', r1, r2)
+  a.op('shr', r1, 31)
+  a.when(r1, 'ne', 0, repeated)
+  a.store(u32, conn, numbersAt + numbers.next, r0)
+  a.label(repeated)
+  a.load(u32, r1, fp, local.acknowledgment)
+  a.load(u32, r2, conn, numbersAt + numbers.acknowledged)
+  a.op32('sub', r1, r2)
+  a.op('shr', r1, 31)
+  a.when(r1, 'ne', 0, recorded)
+  a.jump(acknowledge)
+  a.label(advance)
+  a.store(u32, conn, numbersAt + numbers.next, r0)
+  a.label(acknowledge)
+  a.load(u32, r1, fp, local.acknowledgment)
+  a.store(u32, conn, numbersAt + numbers.acknowledged, r1)
+  a.label(recorded)
+  a.mov(r3, r4)
+  a.op('and', r3, tcpFin)
+  a.op('mul', r3, directionFlags.fin)
   a.op('or', r3, directionFlags.synced | (isReply ? repliedBit : directionFlags.assured))
 }
 
@@ -130,9 +160,11 @@ function emitSyn(a: Assembler, direction: Direction, ignored: string): void {
   unlessSet(a, r5, syncedBit(direction), recorded)
   unlessSet(a, r4, tcpAck, valid)
   unlessWithin(a, local.acknowledgment, numbersAt + numbers.acknowledged, tolerance.close, ignored)
-  a.label(valid).store(u32, conn, numbersAt + numbers.next, r0)
+  a.label(valid)
+  a.store(u32, conn, numbersAt + numbers.next, r0)
   if (peerAt !== undefined) a.store(u32, conn, peerAt + numbers.acknowledged, r0)
-  a.label(recorded).mov(r3, isReply ? repliedBit : 0)
+  a.label(recorded)
+  a.mov(r3, isReply ? repliedBit : 0)
 }
 
 /**
@@ -145,7 +177,8 @@ function emitReset(a: Assembler, direction: Direction, ignored: string): void {
   const bySequence = a.unique('bySequence')
   unlessSet(a, r5, syncedBit(direction), valid)
   if (isReply) {
-    unlessSet(a.when(r5, 'set', replied, bySequence), r4, tcpAck, ignored)
+    a.when(r5, 'set', replied, bySequence)
+    unlessSet(a, r4, tcpAck, ignored)
     unlessWithin(
       a,
       local.acknowledgment,
@@ -153,10 +186,12 @@ function emitReset(a: Assembler, direction: Direction, ignored: string): void {
       tolerance.close,
       ignored,
     )
-    a.jump(valid).label(bySequence)
+    a.jump(valid)
+    a.label(bySequence)
   }
   unlessWithin(a, local.sequence, numbersAt + numbers.next, tolerance.close, ignored)
-  a.label(valid).mov(r3, directionFlags.reset)
+  a.label(valid)
+  a.mov(r3, directionFlags.reset)
 }
 
 function syncedBit({ isReply }: Direction): number {
@@ -170,7 +205,9 @@ export function unlessSet(
   bits: number,
   label: string,
 ): Assembler {
-  return a.mov(r1, register).op('and', r1, bits).when(r1, 'eq', 0, label)
+  a.mov(r1, register)
+  a.op('and', r1, bits)
+  return a.when(r1, 'eq', 0, label)
 }
 
 function unlessInWindow(a: Assembler, numbersAt: number, radius: number, label: string): Assembler {
@@ -187,8 +224,8 @@ function unlessWithin(
   label: string,
 ): Assembler {
   a.load(u32, r1, fp, onStack)
-    .load(u32, r2, conn, inValue)
-    .op32('sub', r1, r2)
-    .op32('add', r1, radius)
+  a.load(u32, r2, conn, inValue)
+  a.op32('sub', r1, r2)
+  a.op32('add', r1, radius)
   return a.when(r1, 'gt', 2 * radius, label)
 }

@@ -21,25 +21,40 @@ export const cpu = r9
 
 /** Sets `cpu` and `stack.now`. The clock is read once in each tick, which is exact enough for all timeouts. */
 export function emitCpu(a: Assembler): void {
-  a.helper(helper.cpu).store(u32, fp, stack.scratch, r0)
-  a.map(r1, 'cpus').pointAt(r2, stack.scratch).helper(helper.mapLookup)
-  a.when(r0, 'eq', 0, 'failed').mov(cpu, r0).helper(helper.jiffies)
-  a.load(u64, r1, cpu, clock.jiffies).when(r0, 'eq', r1, 'timed')
-  a.store(u64, cpu, clock.jiffies, r0).helper(helper.ktime).store(u64, cpu, clock.now, r0)
-  a.label('timed').load(u64, r1, cpu, clock.now).store(u64, fp, stack.now, r1)
+  a.helper(helper.cpu)
+  a.store(u32, fp, stack.scratch, r0)
+  a.map(r1, 'cpus')
+  a.pointAt(r2, stack.scratch)
+  a.helper(helper.mapLookup)
+  a.when(r0, 'eq', 0, 'failed')
+  a.mov(cpu, r0)
+  a.helper(helper.jiffies)
+  a.load(u64, r1, cpu, clock.jiffies)
+  a.when(r0, 'eq', r1, 'timed')
+  a.store(u64, cpu, clock.jiffies, r0)
+  a.helper(helper.ktime)
+  a.store(u64, cpu, clock.now, r0)
+  a.label('timed')
+  a.load(u64, r1, cpu, clock.now)
+  a.store(u64, fp, stack.now, r1)
 }
 
 /** Sets r1 to the hash of the words at some stack offsets. Clobbers r2. */
 export function emitHash(a: Assembler, offsets: readonly number[]): void {
   a.mov(r1, 0)
-  for (const [position, at] of offsets.entries())
-    a.load(u32, r2, fp, at).op32('mul', r2, factorAt(position)).op32('add', r1, r2)
+  for (const [position, at] of offsets.entries()) {
+    a.load(u32, r2, fp, at)
+    a.op32('mul', r2, factorAt(position))
+    a.op32('add', r1, r2)
+  }
 }
 
 /** Points a register, which must point to the CPU's memory, at the slot for the hash in r1. Clobbers r1. */
 export function emitSlot(a: Assembler, to: Register, { at, bits, size }: Slots): void {
-  a.op32('shr', r1, 32 - bits).op('mul', r1, size)
-  a.op('add', to, r1).op('add', to, at)
+  a.op32('shr', r1, 32 - bits)
+  a.op('mul', r1, size)
+  a.op('add', to, r1)
+  a.op('add', to, at)
 }
 
 /**
@@ -52,22 +67,40 @@ export function emitSlot(a: Assembler, to: Register, { at, bits, size }: Slots):
 export function emitCounting(a: Assembler): void {
   const slot = r8
   a.load(u32, r3, fp, stack.scratch)
-    .mov(r1, r3)
-    .op32('shl', r1, 32 - counters.bits)
-  emitSlot(a.mov(slot, cpu), slot, counters)
-  a.load(u32, r1, slot, counters.entry).when(r1, 'eq', r3, 'counting')
-  a.map(r1, 'entries').mov(r2, slot).op('add', r2, counters.entry).helper(helper.mapLookup)
-  a.load(u64, r1, slot, entry.packets).load(u64, r2, slot, entry.bytes)
+  a.mov(r1, r3)
+  a.op32('shl', r1, 32 - counters.bits)
+  a.mov(slot, cpu)
+  emitSlot(a, slot, counters)
+  a.load(u32, r1, slot, counters.entry)
+  a.when(r1, 'eq', r3, 'counting')
+  a.map(r1, 'entries')
+  a.mov(r2, slot)
+  a.op('add', r2, counters.entry)
+  a.helper(helper.mapLookup)
+  a.load(u64, r1, slot, entry.packets)
+  a.load(u64, r2, slot, entry.bytes)
   // The agent reads the entry first, so in this order it never counts a packet twice.
-  a.store(u64, slot, entry.packets, 0).store(u64, slot, entry.bytes, 0)
-  a.when(r0, 'eq', 0, 'vacated').when(r1, 'eq', 0, 'vacated')
-  a.atomicAdd(r0, entry.packets, r1).atomicAdd(r0, entry.bytes, r2)
-  a.load(u64, r1, slot, entry.usedAt).load(u64, r2, r0, entry.usedAt).when(r1, 'le', r2, 'vacated')
+  a.store(u64, slot, entry.packets, 0)
+  a.store(u64, slot, entry.bytes, 0)
+  a.when(r0, 'eq', 0, 'vacated')
+  a.when(r1, 'eq', 0, 'vacated')
+  a.atomicAdd(r0, entry.packets, r1)
+  a.atomicAdd(r0, entry.bytes, r2)
+  a.load(u64, r1, slot, entry.usedAt)
+  a.load(u64, r2, r0, entry.usedAt)
+  a.when(r1, 'le', r2, 'vacated')
   a.store(u64, r0, entry.usedAt, r1)
-  a.label('vacated').load(u32, r1, fp, stack.scratch).store(u32, slot, counters.entry, r1)
-  a.label('counting').load(u64, r1, slot, entry.packets).op('add', r1, 1)
+  a.label('vacated')
+  a.load(u32, r1, fp, stack.scratch)
+  a.store(u32, slot, counters.entry, r1)
+  a.label('counting')
+  a.load(u64, r1, slot, entry.packets)
+  a.op('add', r1, 1)
   a.store(u64, slot, entry.packets, r1)
-  a.load(u64, r1, slot, entry.bytes).load(u32, r2, skb, context.len).op('add', r1, r2)
+  a.load(u64, r1, slot, entry.bytes)
+  a.load(u32, r2, skb, context.len)
+  a.op('add', r1, r2)
   a.store(u64, slot, entry.bytes, r1)
-  a.load(u64, r1, fp, stack.now).store(u64, slot, entry.usedAt, r1)
+  a.load(u64, r1, fp, stack.now)
+  a.store(u64, slot, entry.usedAt, r1)
 }

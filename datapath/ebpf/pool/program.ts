@@ -22,42 +22,59 @@ const at = {
  *   if (sticky) affinities[client] = member
  */
 export function emitMember(a: Assembler): void {
-  a.load(u8, r1, ctAction, ctSlot.flags).op('and', r1, ctFlags.pool).when(r1, 'eq', 0, '.hasRange')
+  a.load(u8, r1, ctAction, ctSlot.flags)
+  a.op('and', r1, ctFlags.pool)
+  a.when(r1, 'eq', 0, '.hasRange')
   for (const key of [at.key, at.client]) copy(a, [ctAction, ctSlot.pool], [fp, key], 4)
   copy(a, [fp, local.addresses], [fp, at.client + affinityKey.client], 16)
-  a.load(u8, r1, ctAction, ctSlot.isSticky).when(r1, 'ne', 0, '.sticky')
+  a.load(u8, r1, ctAction, ctSlot.isSticky)
+  a.when(r1, 'ne', 0, '.sticky')
   emitHash(a, local.ports, 9)
-  a.jump('.slot').label('.sticky')
-  lookUp(a, 'affinities', at.client).when(r0, 'eq', 0, '.newClient')
-  lookUpEntry(a.load(u32, r1, r0, affinity.member), 'member').when(r0, 'ne', 0, '.member')
-  emitHash(a.label('.newClient'), local.addresses, 4)
+  a.jump('.slot')
+  a.label('.sticky')
+  lookUp(a, 'affinities', at.client)
+  a.when(r0, 'eq', 0, '.newClient')
+  a.load(u32, r1, r0, affinity.member)
+  lookUpEntry(a, 'member')
+  a.when(r0, 'ne', 0, '.member')
+  a.label('.newClient')
+  emitHash(a, local.addresses, 4)
 
-  a.label('.slot').load(u16, r1, ctAction, ctSlot.lastSlot).op('and', r1, r3)
-  a.store(u32, fp, at.slot, r1).op('shr', r1, Math.log2(pageSlots))
-  lookUpEntry(a, 'page').when(r0, 'eq', 0, '.unknown').load(u32, r1, fp, at.slot)
+  a.label('.slot')
+  a.load(u16, r1, ctAction, ctSlot.lastSlot)
+  a.op('and', r1, r3)
+  a.store(u32, fp, at.slot, r1)
+  a.op('shr', r1, Math.log2(pageSlots))
+  lookUpEntry(a, 'page')
+  a.when(r0, 'eq', 0, '.unknown')
+  a.load(u32, r1, fp, at.slot)
   a.op('and', r1, pageSlots - 1)
-    .op('shl', r1, 2)
-    .op('add', r0, r1)
-    .load(u32, r1, r0, 0)
-  lookUpEntry(a, 'member').when(r0, 'eq', 0, '.unknown')
+  a.op('shl', r1, 2)
+  a.op('add', r0, r1)
+  a.load(u32, r1, r0, 0)
+  lookUpEntry(a, 'member')
+  a.when(r0, 'eq', 0, '.unknown')
 
-  copy(a.label('.member'), [r0, 0], [headers, headerField.range], natRange.size)
-  a.load(u8, r1, ctAction, ctSlot.isSticky).when(r1, 'eq', 0, '.hasRange')
+  a.label('.member')
+  copy(a, [r0, 0], [headers, headerField.range], natRange.size)
+  a.load(u8, r1, ctAction, ctSlot.isSticky)
+  a.when(r1, 'eq', 0, '.hasRange')
   copy(a, [fp, at.key + poolKey.number], [fp, at.affinity + affinity.member], 4)
-  a.load(u64, r1, fp, local.now).op('shr', r1, secondBits)
+  a.load(u64, r1, fp, local.now)
+  a.op('shr', r1, secondBits)
   a.store(u32, fp, at.affinity + affinity.usedAt, r1)
   // If the map is full, the hash alone keeps the client on its member.
-  a.map(r1, 'affinities').pointAt(r2, at.client).pointAt(r3, at.affinity).mov(r4, 0)
-  a.helper(helper.mapUpdate).label('.hasRange')
+  a.map(r1, 'affinities')
+  a.pointAt(r2, at.client)
+  a.pointAt(r3, at.affinity)
+  a.mov(r4, 0)
+  a.helper(helper.mapUpdate)
+  a.label('.hasRange')
 }
 
 /** Looks up the entry whose number is in r1. */
 function lookUpEntry(a: Assembler, kind: keyof typeof poolKinds): Assembler {
-  a.store(u32, fp, at.key + poolKey.number, r1).store(
-    u32,
-    fp,
-    at.key + poolKey.kind,
-    poolKinds[kind],
-  )
+  a.store(u32, fp, at.key + poolKey.number, r1)
+  a.store(u32, fp, at.key + poolKey.kind, poolKinds[kind])
   return lookUp(a, 'pools', at.key)
 }

@@ -62,7 +62,8 @@ export function sensorProgram(side: Side): Program {
   emitTunnelKey(a)
   a.pointAt(r1, stack.key)
   a.call(side === 'ingress' ? 'sensor' : 'noteRequest')
-  a.label('failed').label('drop')
+  a.label('failed')
+  a.label('drop')
   a.mov(r0, unspecified)
   a.exit()
   emitWalk(a)
@@ -88,7 +89,11 @@ export function emitSensor(a: Assembler, hasCpu: boolean): void {
   emitEntry(a, 'ingress')
   emitCount(a, hasCpu)
   if (hasCpu) emitKeepSighting(a)
-  else a.label('.counted').label('.uncounted').label('.due')
+  else {
+    a.label('.counted')
+    a.label('.uncounted')
+    a.label('.due')
+  }
   a.label('.done')
   a.mov(r0, 0)
   a.exit()
@@ -102,7 +107,8 @@ export function emitNoteRequest(a: Assembler): void {
   a.when(kind, 'ne', kinds.datagram, '.done')
   emitClock(a)
   emitEntry(a, 'delivery')
-  a.label('.uncounted').label('.done')
+  a.label('.uncounted')
+  a.label('.done')
   a.mov(r0, 0)
   a.exit()
 }
