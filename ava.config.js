@@ -3,5 +3,6 @@ const build = process.env.BUILD ?? 'build'
 
 export default {
   files: [`${build}/test/**/*.test.js`],
+  require: [`./${build}/test/invariants.js`],
   timeout: '2m',
 }

@@ -3,6 +3,7 @@ import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
 import { createServer, type Server } from 'node:http'
 import express, { type Express } from 'express'
+import { fieldsOf } from '../text/fields.ts'
 import { servePage } from './console-page.ts'
 import { ApiError } from './error.ts'
 import { limits as socketLimits } from './socket.ts'
@@ -40,7 +41,7 @@ export class LoopbackConsole {
       throw new ApiError('CONFLICT', `${cause.message}; choose another --port`, { cause })
     })
     this.#open?.server.close().closeAllConnections()
-    const url = new URL(`http://127.0.0.1:${Object(server.address()).port}/#token=${token}`)
+    const url = new URL(`http://127.0.0.1:${fieldsOf(server.address()).port}/#token=${token}`)
     this.#open = { server, url }
     return url.href
   }

@@ -1,6 +1,7 @@
 /** Parsing of JSON request bodies in any supported encoding. A syntax error includes its line number. */
 import express, { type RequestHandler } from 'express'
 import { decodeText, TextError } from '../text/decode.ts'
+import { fieldsOf } from '../text/fields.ts'
 import { parseJson } from '../text/json.ts'
 import { ApiError } from './error.ts'
 
@@ -11,7 +12,9 @@ export function readJsonBodies(sizeMax: number): readonly RequestHandler[] {
   return [
     (request, response, next) =>
       read(request, response, (cause: unknown) =>
-        next(Object(cause).status === 413 ? new ApiError('TOO_LARGE', tooLarge, { cause }) : cause),
+        next(
+          fieldsOf(cause).status === 413 ? new ApiError('TOO_LARGE', tooLarge, { cause }) : cause,
+        ),
       ),
     (request, _response, next) => {
       if (Buffer.isBuffer(request.body)) request.body = parse(request.body)

@@ -2,6 +2,7 @@
 
 import type { Express, Response } from 'express'
 import { orAfter } from '../runtime/wait.ts'
+import { reportedElsewhere } from '../text/error.ts'
 import { within } from './error.ts'
 import { readJsonBodies } from './json-body.ts'
 
@@ -32,5 +33,5 @@ export async function respond(response: Response, work: Promise<unknown>): Promi
 
 /** Waits until a committed change is applied. A slow or failed datapath is a problem, and not an error. */
 export async function afterCommit(applied: Promise<void> | undefined, ms: number): Promise<void> {
-  await orAfter(ms, Promise.allSettled([applied]), undefined)
+  if (applied !== undefined) await orAfter(ms, applied.catch(reportedElsewhere), undefined)
 }

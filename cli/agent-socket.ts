@@ -1,6 +1,7 @@
 /** The path of the local agent's API socket, found without loading the slower settings validation. */
 
 import { decodeText } from '../text/decode.ts'
+import { fieldsOf } from '../text/fields.ts'
 import { readSmallFile } from '../text/input.ts'
 import { parseJson } from '../text/json.ts'
 
@@ -23,7 +24,7 @@ function runDirectory(env: Environment, file: string): string {
   if (fromEnvironment !== undefined && fromEnvironment !== '') return fromEnvironment
   try {
     const text = decodeText(readSmallFile(file))
-    const settings = Object.entries(Object(parseJson(text, { lenient: true })))
+    const settings = Object.entries(fieldsOf(parseJson(text, { lenient: true })))
     // The agent also accepts run_dir and MIDONET_RUN_DIR as spellings of this setting.
     const runDir = settings.find(([name]) => /^(midonet[_-])?run[_-]?dir$/i.test(name))?.[1]
     if (typeof runDir === 'string' && runDir !== '') return runDir

@@ -4,6 +4,7 @@ import { Agent, type ClientRequest, type IncomingMessage, request } from 'node:h
 import { createInterface } from 'node:readline'
 import { decodeText } from '../text/decode.ts'
 import { hasCode, readFailure } from '../text/error.ts'
+import { fieldsOf } from '../text/fields.ts'
 import { readSmallFile } from '../text/input.ts'
 import { describeNonAscii, unquote } from '../text/typing.ts'
 import { accessAdvice } from './agent-socket.ts'
@@ -218,7 +219,7 @@ async function receive(incoming: IncomingMessage): Promise<ApiResponse> {
   const value = parse(text)
   if ((incoming.statusCode ?? 500) < 300)
     return { value, next: /<([^>]+)>; rel="next"/.exec(String(incoming.headers.link))?.[1] }
-  const { message, code, operation } = Object(value) as {
+  const { message, code, operation } = fieldsOf(value) as {
     message?: string
     code?: string
     operation?: number

@@ -4,6 +4,7 @@ import { connect, createServer, isIP, type Server } from 'node:net'
 import { interfacesOf } from '../agent/host/host.ts'
 import { isUnderlay, underlayAddress } from '../agent/host/underlay.ts'
 import { errorMessage } from '../text/error.ts'
+import { fieldsOf } from '../text/fields.ts'
 import { addressOf, canonicalAddress, isRoutableUnicast, isWithin } from '../topology/cidr.ts'
 import { refuse } from './error.ts'
 import type { ClusterDependencies } from './host.ts'
@@ -119,7 +120,7 @@ export async function withPorts<T>(address: string, work: () => Promise<T>): Pro
       const server = createServer((socket) => socket.destroy())
       await once(server.listen(port, address), 'listening').catch((error) =>
         refuse(
-          `the cluster needs TCP port ${port} of ${address} (${Object(error).code ?? errorMessage(error)}); ` +
+          `the cluster needs TCP port ${port} of ${address} (${fieldsOf(error).code ?? errorMessage(error)}); ` +
             `stop the program that uses it, which ss -ltnp 'sport = ${port}' shows`,
         ),
       )

@@ -5,14 +5,25 @@
  *   remote         the roster, a new authority, the certificate of a client, and the snapshots
  *   registration   the host's record
  *   controller     controller.ts
+ *
+ * Only a present member starts etcd, adopts a roster or writes its record:
+ *
+ *   start ──▶ unconfirmed ── identity/presence.ts ──▶ present ── `pauseFor` ──▶ paused ──▶ the agent restarts
+ *                  │                                  │  │  ▲                     │
+ *                  ▼                                  │  │  └── the work fails ───┘
+ *                copy ◀── another machine is this host┘  └── the cluster has removed it ──▶ revoked
+ *
+ * A copy, and a host that the voters refuse, stop their etcd.
  */
 import { existsSync, rmSync } from 'node:fs'
 import { Emitter } from '../runtime/emitter.ts'
+import { assertInvariant } from '../runtime/invariant.ts'
 import { idle, type Loop } from '../runtime/loop.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { onEvent, onStore } from '../runtime/trigger.ts'
 import { until } from '../runtime/wait.ts'
 import { errorMessage } from '../text/error.ts'
+import { fieldsOf } from '../text/fields.ts'
 import { writeSecretFile } from '../text/file.ts'
 import type { Problem } from '../text/problem/index.ts'
 import { canonicalAddress } from '../topology/cidr.ts'
@@ -170,6 +181,7 @@ export class Member implements ActiveMember {
   follow(store: Store): void {
     const scope = this.#scope
     const controller = new ClusterController(scope, this)
+    assertInvariant(this.store === undefined, 'a member starts one controller')
     this.store = store
     scope.loop({
       name: 'cluster-controller',
@@ -233,6 +245,7 @@ export class Member implements ActiveMember {
   }
 
   async pauseFor<T>(work: () => Promise<T>): Promise<T> {
+    assertInvariant(!this.#isPaused, "one operation at a time has etcd's process")
     this.#isPaused = true
     await this.#local.run()
     try {
@@ -308,7 +321,7 @@ export class Member implements ActiveMember {
     })
     await this.#attempt('service', async () => {
       await this.#service.serve(this.membership.address, readCredentials(files)).catch((error) => {
-        unavailable(`TCP port ${ports.service}: ${Object(error).code ?? errorMessage(error)}`)
+        unavailable(`TCP port ${ports.service}: ${fieldsOf(error).code ?? errorMessage(error)}`)
       })
     })
     return limits.localMs

@@ -10,6 +10,7 @@ import { checkServerIdentity, type PeerCertificate, type TLSSocket } from 'node:
 import { z } from 'zod'
 import { ApiError } from '../api/error.ts'
 import { errorMessage } from '../text/error.ts'
+import { fieldsOf } from '../text/fields.ts'
 import { type Credentials, type Identity, identityOf } from './credentials.ts'
 import { limits as etcdLimits } from './etcd/admin.ts'
 import type { Place } from './membership.ts'
@@ -144,11 +145,11 @@ export async function callHost<C extends Call>(
   try {
     const { status, value, from } = await post(address, call, body, trust)
     if (status === 200) return { ...(calls[call][1].parse(value) as ResponseOf<C>), from }
-    const message = String(Object(value).message).slice(0, 1_000)
+    const message = String(fieldsOf(value).message).slice(0, 1_000)
     throw status === 409 ? new ApiError('CONFLICT', message) : new Error(message)
   } catch (error) {
     if (error instanceof ApiError) throw error
-    const isLate = Object(error).name === 'AbortError'
+    const isLate = fieldsOf(error).name === 'AbortError'
     const reason = error instanceof z.ZodError ? 'invalid response' : errorMessage(error)
     const where = endpointOf(address, ports.service)
     throw new ApiError('TIMEOUT', `${where}: ${isLate ? 'no response' : reason}`, { cause: error })

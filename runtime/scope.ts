@@ -9,7 +9,7 @@
  * Each step is awaited, and a failure does not skip the next step.
  */
 import { setMaxListeners } from 'node:events'
-import { errorMessage } from '../text/error.ts'
+import { errorMessage, reportedElsewhere } from '../text/error.ts'
 import { escapeControls } from '../text/escape.ts'
 import { type Clock, realClock } from './clock.ts'
 import { Findings, Health, type ProblemSource } from './health.ts'
@@ -227,7 +227,7 @@ export class Scope {
     for (const step of steps) {
       if (!(step instanceof Scope)) await this.#attempt(step, fail)
       // The caller that has closed the child receives its errors.
-      else if (step.#closing !== undefined) await Promise.allSettled([step.#closing])
+      else if (step.#closing !== undefined) await step.#closing.catch(reportedElsewhere)
       else await step.#release(fail)
     }
   }

@@ -10,6 +10,9 @@ export function hasCode(error: unknown, ...codes: readonly string[]): boolean {
   return error instanceof Error && 'code' in error && codes.includes(String(error.code))
 }
 
+/** The handler for a rejection that another caller receives, or that its component reports as a problem. */
+export function reportedElsewhere(): void {}
+
 /** Returns why a file that the user has named cannot be read. */
 export function readFailure(error: unknown): string {
   return hasCode(error, 'ENOENT') ? 'it does not exist' : errorMessage(error)

@@ -1,4 +1,5 @@
 /** Lists of transport ports in the conditions of rules, such as `80,443,8000-8099`. */
+import { fieldsOf } from './fields.ts'
 
 /** An inclusive range of ports. */
 export interface PortRange {
@@ -9,6 +10,16 @@ export interface PortRange {
 /** The stored form of a list: its first range, and any further ranges. */
 export interface PortList extends PortRange {
   readonly more?: readonly PortRange[] | undefined
+}
+
+/** Reads a list from a response of the API. */
+export function portListOf(value: unknown): PortList {
+  const { first, last, more } = fieldsOf(value)
+  return {
+    first: Number(first),
+    last: Number(last),
+    more: Array.isArray(more) ? more.map(portListOf) : [],
+  }
 }
 
 /** Returns all ranges of a list. */

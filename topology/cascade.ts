@@ -84,7 +84,7 @@ function fieldOf(value: ObjectOf<Kind>, field: string): unknown {
 }
 
 function unlink(draft: Draft, id: string): void {
-  const other = draft.get('port', draft.get('port', id)?.peer ?? '')
+  const other = draft.get('port', draft.get('port', id)?.peer)
   if (other === undefined) return
   const { peer: _, ...rest } = other
   draft.put('port', rest)

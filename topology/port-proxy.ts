@@ -10,13 +10,13 @@ export function isProxyOpen(reader: Reader, { id, network, cni }: Endpoint): boo
   // The agent holds no socket for the ports of a CNI runtime.
   if (cni !== undefined) return false
   const { bridge, router, provider, routerPort } = reader.get('network', network) ?? {}
-  const gateway = reader.get('port', routerPort ?? '')
+  const gateway = reader.get('port', routerPort)
   return [
     reader.get('port', id),
-    reader.get('bridge', bridge ?? ''),
-    reader.get('port', gateway?.peer ?? ''),
+    reader.get('bridge', bridge),
+    reader.get('port', gateway?.peer),
     gateway,
-    reader.get('router', router ?? ''),
-    reader.get('router', provider ?? ''),
+    reader.get('router', router),
+    reader.get('router', provider),
   ].every((device) => (device?.inboundChain ?? device?.outboundChain) === undefined)
 }

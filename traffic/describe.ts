@@ -156,7 +156,7 @@ export async function describeRoute(
   const from = { port, address: sent.src }
   const { receiver } = laterLegs.at(-1)?.trip ?? trip
   const end = legs.findLast((leg) => leg.kind === 'host')?.trace.outcome.kind
-  const to = { port: reader.get('uplink', receiver ?? '') ? '' : (receiver ?? ''), address: dst }
+  const to = { port: reader.get('uplink', receiver) ? '' : (receiver ?? ''), address: dst }
   const named = vip === undefined ? peers.nameOf(to, from) : (vip.name ?? vip.address)
   const entries = allowingEntries(reader, [trip, ...laterLegs.map((leg) => leg.trip)])
   const allowing = entries.length > 0 && {
@@ -214,7 +214,7 @@ async function followFurther(
   const { reader } = dependencies
   const protocol = sent.protocol === protoIcmpv6 ? 'icmp' : protocolName(sent.protocol)
   const start = { kind: 'port', port: from, packet: { ...sent, protocol } } as const
-  const server = reader.get('endpoint', trip.receiver ?? '')
+  const server = reader.get('endpoint', trip.receiver)
   // A server with several networks may send its reply through another one.
   if (
     server?.host === dependencies.hostId &&
@@ -222,7 +222,7 @@ async function followFurther(
     reader.get('port', from) !== undefined
   )
     return siblingsOf(reader, server).length > 0 ? follow(dependencies, start) : []
-  if (reader.get('uplink', trip.receiver ?? '') === undefined) return []
+  if (reader.get('uplink', trip.receiver) === undefined) return []
   // This host's denials record a reply that is dropped on this leg.
   const request = {
     ...trip,
@@ -250,7 +250,7 @@ function findFailure(
   if (cause !== undefined) return { code: 'request-denied', cause }
   if (trip.path?.isSilent === true) return { code: 'tunnel-down', host: trip.path.host }
   // Only TCP needs a reply. The state that admits it to a remote client exists only on the client's host.
-  const server = reader.get('endpoint', trip.receiver ?? '')
+  const server = reader.get('endpoint', trip.receiver)
   // The simulated reply is not the real one if the server has another network for it.
   if (server !== undefined && !hasKnownRoute(reader, server, trip.received?.src ?? ''))
     return undefined

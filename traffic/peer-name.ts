@@ -39,7 +39,7 @@ export class PeerNames {
   /** Returns the VIP with an address on the router of the other peer. */
   #vipFor(address: string, { port }: End): Vip | undefined {
     const reader = this.#reader
-    const network = reader.get('network', reader.get('endpoint', port)?.network ?? '')
+    const network = reader.get('network', reader.get('endpoint', port)?.network)
     const router = (network ?? reader.get('uplink', port))?.router
     return vipsAt(reader.list('vip'), address).find(
       (vip) => reader.get('loadBalancer', vip.loadBalancer)?.router === router,
@@ -67,8 +67,7 @@ export class PeerNames {
     const found = endpointsAt(endpoints, address)
     if (found.length < 2) return found[0]
     const other = this.#reader.get('endpoint', port) ?? endpointsAt(endpoints, otherAddress)[0]
-    const router = (one: Endpoint | undefined) =>
-      this.#reader.get('network', one?.network ?? '')?.router
+    const router = (one: Endpoint | undefined) => this.#reader.get('network', one?.network)?.router
     return (
       found.find(({ network }) => network === other?.network) ??
       found.find((one) => router(one) !== undefined && router(one) === router(other))

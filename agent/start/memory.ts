@@ -3,6 +3,7 @@
 import { trimAllocator } from '../../datapath/linux/allocator.ts'
 import { collectGarbage } from '../../runtime/garbage.ts'
 import type { Scope } from '../../runtime/scope.ts'
+import { reportedElsewhere } from '../../text/error.ts'
 import type { Core } from '../core.ts'
 
 const limits = {
@@ -31,7 +32,7 @@ export function releaseMemory(scope: Scope, forwarding: Pick<Core['forwarding'],
         const collects = isIdle || bytes - leastBytes > limits.busyGrowthBytes
         if (collects && !isIdle) collectGarbage()
         // A worker that is not running has no garbage, and is reported elsewhere.
-        if (collects) await Promise.allSettled([forwarding.call('collectGarbage')])
+        if (collects) await forwarding.call('collectGarbage').catch(reportedElsewhere)
         trimAllocator()
         if (collects) leastBytes = process.memoryUsage.rss()
       }

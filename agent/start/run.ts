@@ -6,7 +6,7 @@ import { fastPathRemoved } from '../../diagnostics/status/fast-path.ts'
 import { checkProxySocket } from '../../driver/api-proxy/socket-path.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { Scope } from '../../runtime/scope.ts'
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage, reportedElsewhere } from '../../text/error.ts'
 import { stackOf } from '../../text/stack.ts'
 import { markNamespace } from '../host/namespace-mark.ts'
 import { createStopper } from '../restart.ts'
@@ -42,7 +42,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   })
   const stopper = createStopper(async () => {
     // A start that is under way would open resources after the scope has released them.
-    await Promise.allSettled([starting])
+    await starting?.catch(reportedElsewhere)
     await scope.close()
   })
   try {

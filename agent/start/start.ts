@@ -25,7 +25,7 @@ import { startGateway } from '../../gateway/gateway.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage, reportedElsewhere } from '../../text/error.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { HostQueries } from '../../topology/host-queries.ts'
 import { Liveness } from '../../topology/liveness.ts'
@@ -92,7 +92,7 @@ async function openSockets(
   const { settings, platform, earlySocket, reloads } = dependencies
   const driver = started.then((one) => one.driver)
   // Each call returns the failure of a start to Docker, but there may be no call.
-  void Promise.allSettled([driver])
+  driver.catch(reportedElsewhere)
   const api = createFrontApi(
     started.then((one) => one.api),
     () => startingStatus(settings),

@@ -6,6 +6,7 @@ import { openHostStore } from '../../cluster/host-store.ts'
 import { withCluster } from '../../cluster/settings.ts'
 import { openLinks } from '../../datapath/linux/rtnetlink.ts'
 import { hostIdOf, type Restored, readBackup, restoreBackup } from '../../driver/recovery/backup.ts'
+import { hasCode } from '../../text/error.ts'
 import { StoreError } from '../../topology/error.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { countExported } from '../../topology/store/transfer.ts'
@@ -54,7 +55,7 @@ function callAgent(method: 'GET' | 'POST', body?: object): Promise<unknown> {
 }
 
 function isStopped(error: unknown): boolean {
-  return error instanceof CliError && ['ENOENT', 'ECONNREFUSED'].includes(Object(error.cause).code)
+  return error instanceof CliError && hasCode(error.cause, 'ENOENT', 'ECONNREFUSED')
 }
 
 function describe({ objects, saved, isComplete }: Restored): readonly string[] {

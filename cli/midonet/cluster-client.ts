@@ -6,7 +6,9 @@ import type {
   ClusterResult,
   ClusterStatus,
 } from '../../api/cluster.ts'
+import { hasCode } from '../../text/error.ts'
 import { escapeLines } from '../../text/escape.ts'
+import { fieldsOf } from '../../text/fields.ts'
 import { CliError } from '../error.ts'
 import { type AgentOptions, readLocalStatus, withAgent } from './agent-command.ts'
 import { summaryOf } from './cluster-view.ts'
@@ -82,7 +84,7 @@ async function waitForAgent(absentMs: number, before?: ClusterStatus): Promise<C
         continue
       }
       const isAbsent = error instanceof CliError && error.code === 'UNREACHABLE'
-      const isDenied = Object(Object(error).cause).code === 'EACCES'
+      const isDenied = hasCode(fieldsOf(error).cause, 'EACCES')
       if (!isAbsent || isDenied || performance.now() - seenMs > absentMs) throw error
     }
   throw new CommandError(

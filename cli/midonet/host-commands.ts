@@ -4,6 +4,7 @@ import type { Command } from 'commander'
 import type { Eviction } from '../../cluster/hosts/commands.ts'
 import type { HostRemoval } from '../../cluster/hosts/removal.ts'
 import { escapeControls } from '../../text/escape.ts'
+import { fieldsOf } from '../../text/fields.ts'
 import type { Client } from '../client.ts'
 import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-command.ts'
 import { formatHosts, type HostObjects, hostRows } from './host-list.ts'
@@ -72,7 +73,7 @@ export function addHostCommands(program: Command): void {
       const rotate = (client: Client) => client.call('POST', '/host-key/rotate', {})
       const result = await withAgent(options, rotate)
       if (options.json === true) printJson(result)
-      else console.log(`The new public key is ${Object(result).publicKey}`)
+      else console.log(`The new public key is ${fieldsOf(result).publicKey}`)
     })
 }
 

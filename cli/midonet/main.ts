@@ -5,8 +5,9 @@ import { spawn } from 'node:child_process'
 import { Command } from 'commander'
 import { version } from '../../agent/version.ts'
 import { dpctlCommands } from '../../api/dpctl-command.ts'
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage, hasCode } from '../../text/error.ts'
 import { escapeLines } from '../../text/escape.ts'
+import { fieldsOf } from '../../text/fields.ts'
 import type { Client } from '../client.ts'
 import { CliError } from '../error.ts'
 import {
@@ -85,7 +86,7 @@ agentCommand('console', program)
   .option('--no-open', 'Do not start a browser')
   .action(async (options: AgentOptions & { port?: string; open: boolean; json?: boolean }) => {
     const open = (client: Client) => client.call('POST', '/console', { port: options.port })
-    const url = options.server ?? String(Object(await withAgent(options, open)).url)
+    const url = options.server ?? String(fieldsOf(await withAgent(options, open)).url)
     if (options.json === true) return printJson({ url })
     console.log(url)
     const { port } = new URL(url)
@@ -154,7 +155,7 @@ agentCommand('version', program)
       (error) => {
         // The exit status stays 0, because scripts ask for the client's version.
         const isStopped =
-          error instanceof CliError && ['ENOENT', 'ECONNREFUSED'].includes(Object(error.cause).code)
+          error instanceof CliError && hasCode(error.cause, 'ENOENT', 'ECONNREFUSED')
         if (!isStopped) console.error(`midonet: ${escapeLines(errorMessage(error))}`)
         return undefined
       },

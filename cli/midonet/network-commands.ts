@@ -7,6 +7,7 @@ import { basename } from 'node:path'
 import type { Command } from 'commander'
 import { errorMessage } from '../../text/error.ts'
 import { escapeControls } from '../../text/escape.ts'
+import { fieldsOf } from '../../text/fields.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import type { Network } from '../../topology/model.ts'
 import {
@@ -197,5 +198,5 @@ async function docker(
   })
   if (status < 300) return value
   // Docker prefixes the driver's message with the name of its call.
-  throw new CommandError(String(Object(value).message).replace(/^.*?\bmidonet: /, ''))
+  throw new CommandError(String(fieldsOf(value).message).replace(/^.*?\bmidonet: /, ''))
 }

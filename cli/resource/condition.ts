@@ -1,5 +1,5 @@
 /** The CLI attributes of a rule condition. A `!` before a value negates the match. */
-import { formatPortList } from '../../text/port-list.ts'
+import { formatPortList, portListOf } from '../../text/port-list.ts'
 import type { Item } from '../client.ts'
 import { CliError, syntaxError } from '../error.ts'
 import { at, type Field, isObject, nest, readChoice, readNumber, type Value } from './field.ts'
@@ -32,7 +32,7 @@ const protocol: Codec = {
 }
 
 const ports: Codec = {
-  decode: (value) => formatPortList(Object(value)),
+  decode: (value) => formatPortList(portListOf(value)),
   encode: (text, name) => {
     const [range, ...more] = text.split(',').map((part) => {
       const [first = '', last = first, ...rest] = part.trim().split('-')

@@ -23,7 +23,7 @@ const limits = {
   /** The number of neighbors that each rule is compared with, which keeps the work linear. */
   comparedRules: 100,
   warnings: 20,
-  /** The size of a transaction for the agents 472bb45 and 544a776, which do not announce their limit. */
+  /** The size of a transaction for the agents before 0.1.0, which do not announce their limit. */
   releasedOperations: 1000,
 } as const
 

@@ -4,7 +4,7 @@
  */
 import { networkOf, parseCidr } from '../../packet/address.ts'
 import { networkOf6, parseCidr6 } from '../../packet/address6.ts'
-import { portRanges } from '../../text/port-list.ts'
+import { portListOf, portRanges } from '../../text/port-list.ts'
 import { canonicalJson, isObject } from '../resource/field.ts'
 
 type Range = readonly [first: bigint, last: bigint]
@@ -92,7 +92,9 @@ function rangesOf(name: string, value: unknown): readonly Range[] | undefined {
   if (name === 'src' || name === 'dst') return addressRanges(String(value))
   if (name !== 'srcPorts' && name !== 'dstPorts') return undefined
   const merged: [bigint, bigint][] = []
-  for (const { first, last } of portRanges(Object(value)).toSorted((a, b) => a.first - b.first)) {
+  for (const { first, last } of portRanges(portListOf(value)).toSorted(
+    (a, b) => a.first - b.first,
+  )) {
     const previous = merged.at(-1)
     if (previous === undefined || previous[1] + 1n < first)
       merged.push([BigInt(first), BigInt(last)])

@@ -20,7 +20,7 @@ import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onLinks, onStore } from '../../runtime/trigger.ts'
 import { orAfter } from '../../runtime/wait.ts'
-import { errorMessage, hasCode } from '../../text/error.ts'
+import { errorMessage, hasCode, reportedElsewhere } from '../../text/error.ts'
 import { wireGuardInterface } from '../../text/interface-name.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { addressOf, isIpv6, subnetOf } from '../../topology/cidr.ts'
@@ -124,8 +124,8 @@ export class Encryption {
     const { store, hostId, gateway } = this.#dependencies
     if (encryptedMember(store, hostId) === undefined || this.#device.exists) return
     // The gateway reports its own failure.
-    const settled = Promise.allSettled([gateway.settled(store.revision)])
-    if ((await orAfter(limits.guardMs, settled, undefined, this.#scope.clock)) === undefined)
+    const settled = gateway.settled(store.revision).catch(reportedElsewhere)
+    if ((await orAfter(limits.guardMs, settled, 'late', this.#scope.clock)) === 'late')
       this.#scope.warn('forwarding starts before the firewall rules of the encryption exist')
   }
 

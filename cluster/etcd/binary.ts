@@ -4,6 +4,7 @@ import { execFile } from 'node:child_process'
 import { accessSync, constants, realpathSync, statSync } from 'node:fs'
 import { delimiter, isAbsolute, join } from 'node:path'
 import { promisify } from 'node:util'
+import { fieldsOf } from '../../text/fields.ts'
 import { installedPath } from '../../text/installation.ts'
 import { refuse } from '../error.ts'
 
@@ -57,7 +58,7 @@ export async function lookUpEtcd(): Promise<EtcdLookup> {
     const options = { env: etcdEnvironment, timeout: versionMs }
     output = (await promisify(execFile)(path, ['--version'], options)).stdout
   } catch (error) {
-    const { killed, stderr = '', signal, code } = Object(error)
+    const { killed, stderr = '', signal, code } = fieldsOf(error)
     if (killed === true)
       return { obstacle: `${path} --version did not end in time; check the load of this host` }
     const reason = String(stderr).trim().split('\n')[0] || `it ended with ${signal ?? code}`

@@ -126,9 +126,7 @@ function packetsOf(
   const [receiver] = owners.get(dst) ?? []
   const vip = reader.list('vip').find(({ address }) => address === dst)
   const { router } =
-    reader.get('network', receiver?.network ?? '') ??
-    reader.get('loadBalancer', vip?.loadBalancer ?? '') ??
-    {}
+    reader.get('network', receiver?.network) ?? reader.get('loadBalancer', vip?.loadBalancer) ?? {}
   const uplinks = reader
     .list('uplink')
     .filter((one) => one.router === router && one.host === (receiver ?? one).host)

@@ -163,7 +163,7 @@ function contextOf({ reader, nameOf }: Scene, { kind, id, value }: Entry): Recor
 }
 
 function findContainer(reader: Reader, { pool, address }: PoolMember): Endpoint | undefined {
-  const balancer = reader.get('loadBalancer', reader.get('balancerPool', pool)?.loadBalancer ?? '')
+  const balancer = reader.get('loadBalancer', reader.get('balancerPool', pool)?.loadBalancer)
   return reader
     .list('endpoint')
     .find(

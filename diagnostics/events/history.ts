@@ -5,6 +5,7 @@
 import { appendFileSync, renameSync } from 'node:fs'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
+import { fieldsOf } from '../../text/fields.ts'
 import { fromJsonLines, readIfExists, toJsonLines } from '../../text/file.ts'
 import type { Names } from '../../text/names.ts'
 import { type EventFilter, type EventsResponse, type HistoryEvent, mentions } from './event.ts'
@@ -123,7 +124,7 @@ function withLateNames(events: readonly HistoryEvent[], current: Names): readonl
 }
 
 function isEvent(value: unknown): value is HistoryEvent {
-  const { sequence, time, type, action, name }: Readonly<Record<string, unknown>> = Object(value)
+  const { sequence, time, type, action, name } = fieldsOf(value)
   const hasTexts = [time, type, action, name].every((field) => typeof field === 'string')
   return hasTexts && Number.isSafeInteger(sequence)
 }

@@ -79,7 +79,7 @@ export class Inspector implements InspectSource {
 
   #networkOf(endpoint: string): Network | undefined {
     const { store } = this.#dependencies
-    return store.get('network', store.get('endpoint', endpoint)?.network ?? '')
+    return store.get('network', store.get('endpoint', endpoint)?.network)
   }
 
   /** The rules of the uplink need flow state to distinguish such replies from requests. */

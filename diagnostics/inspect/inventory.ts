@@ -303,7 +303,7 @@ function listBalancers(
       const isOfSwarm = isOfService(pool.id)
       // Swarm names a task `SERVICE.SLOT.ID`.
       const service = members.find((one) => isOfSwarm && one.container)?.container?.name.split('.')
-      const monitor = reader.get('healthMonitor', pool.healthMonitor ?? '')
+      const monitor = reader.get('healthMonitor', pool.healthMonitor)
       return {
         id: pool.id,
         name:

@@ -247,6 +247,6 @@ function freeAddresses(reader: Reader, names: Names, host: string): readonly Sam
 
 /** Returns the Docker name of a network, or else the name of its bridge. */
 export function networkNameOf(reader: Reader, names: Names, id: string): string {
-  const bridge = reader.get('bridge', reader.get('network', id)?.bridge ?? '')
+  const bridge = reader.get('bridge', reader.get('network', id)?.bridge)
   return names.get(id) ?? bridge?.name ?? displayName(id, names)
 }

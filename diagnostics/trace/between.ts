@@ -104,7 +104,7 @@ function observeNotes(
   const chains = trips
     .flatMap(({ there, arrival }) => [...there.typedSteps, ...(arrival?.typedSteps ?? [])])
     .flatMap((step) => (step.code === 'observe-only' ? step.chain.id : []))
-  const client = dependencies.reader.get('endpoint', dnsName?.client ?? '')
+  const client = dependencies.reader.get('endpoint', dnsName?.client)
   const isObservedName =
     dnsName !== undefined &&
     client?.policy?.observes === true &&

@@ -140,7 +140,7 @@ export function findDenyReason(reader: Reader, reason: Reason, deniedBy: string)
       return { code: 'route', reason, route: route.id, router, dst: route.dst }
     }
     case 'no-healthy-member': {
-      const pool = reader.get('balancerPool', reader.get('vip', deniedBy)?.pool ?? '')
+      const pool = reader.get('balancerPool', reader.get('vip', deniedBy)?.pool)
       if (pool === undefined) break
       return { code: 'no-healthy-member', pool: ref(pool) }
     }
@@ -150,7 +150,7 @@ export function findDenyReason(reader: Reader, reason: Reason, deniedBy: string)
 
 /** Returns the endpoint whose security groups a generated chain implements, if there is one. */
 export function memberOfChain(reader: Reader, chain: string): Endpoint | undefined {
-  return reader.get('endpoint', parseMemberChain(chain)?.endpoint ?? '')
+  return reader.get('endpoint', parseMemberChain(chain)?.endpoint)
 }
 
 function denyReasonOfRule(reader: Reader, rule: Rule): DenyReason {

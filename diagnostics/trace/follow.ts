@@ -194,7 +194,7 @@ function isOnLink(reader: Reader, port: string, address: string): boolean {
 
 /** Returns the reason for which a container has no route to an address. */
 export function noRouteFrom(reader: Reader, port: string, address: string): DenyReason {
-  const network = reader.get('network', reader.get('endpoint', port)?.network ?? '')
+  const network = reader.get('network', reader.get('endpoint', port)?.network)
   if (network?.internal === true) return { code: 'other', reason: 'internal-network' }
   return { code: 'container-no-route', port, address }
 }

@@ -163,7 +163,7 @@ export function findMacs(reader: Reader, portId: string, src: string, dst: strin
 /** Locates an address that routers have learned and the topology does not list, such as a server behind a VTEP. */
 export function findLearned(reader: Reader, address: string): readonly ObjectOf<'learnedMac'>[] {
   return neighborsAt(reader.list('learnedNeighbor'), address).flatMap((neighbor) => {
-    const link = reader.get('port', reader.get('port', neighbor.port)?.peer ?? '')
+    const link = reader.get('port', reader.get('port', neighbor.port)?.peer)
     if (link?.kind !== 'bridge') return []
     return reader.get('learnedMac', learnedMacId(link.bridge, link.vlan ?? 0, neighbor.mac)) ?? []
   })

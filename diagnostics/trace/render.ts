@@ -132,7 +132,7 @@ function policyText(reader: Reader, step: TraceStep, names: Names): readonly str
   const rule = step.code === 'rule-match' ? reader.get('rule', step.rule) : undefined
   if (step.code !== 'rule-match' || rule === undefined) return undefined
   const { chain, action } = step
-  const link = reader.get('port', chain.id.split('-')[0] ?? '')
+  const link = reader.get('port', chain.id.split('-')[0])
   if (link?.kind === 'router' && Object.values(uplinkChains(link.id)).includes(chain.id)) {
     const text = linkActions[rule.action.kind]
     return text === undefined ? [] : [`port ${replaceIds(link.id, names)}: ${text}`]

@@ -300,8 +300,7 @@ async function findOther(
 /** Selects the closest pair of addresses of the same family, preferring one network and then one router. */
 function choosePair({ reader, hostId, hosts }: TraceDependencies, source: Party, target: Party) {
   // Each host has its own object for a multi-host network.
-  const bridgeOf = ({ network }: TraceEnd) =>
-    reader.get('network', network ?? '')?.bridge ?? network
+  const bridgeOf = ({ network }: TraceEnd) => reader.get('network', network)?.bridge ?? network
   // Among containers of one name, the user most likely means one that DNS prefers, and then the local one.
   const remoteness = ({ port = '' }: TraceEnd) =>
     (hosts?.isPassedOver(port) ? 4 : 0) +

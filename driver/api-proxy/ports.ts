@@ -69,7 +69,7 @@ function parse(body: string): Container | Container[] | undefined {
 /** Returns the endpoints whose ports Docker omits. A stopped container has none. */
 function endpointsOf(store: Store, container: Container): readonly Endpoint[] {
   return Object.values(container.NetworkSettings?.Networks ?? {})
-    .flatMap((network) => store.get('endpoint', network?.EndpointID ?? '') ?? [])
+    .flatMap((network) => store.get('endpoint', network?.EndpointID) ?? [])
     .filter((endpoint) => reportsPorts(store, endpoint))
 }
 

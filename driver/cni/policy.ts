@@ -2,6 +2,8 @@
  * Network policies of CNI attachments. A runtime takes a container's DNS servers from the result of ADD, so the
  * attachment is given the DNS proxy without a setting of the user's.
  */
+
+import { fieldsOf } from '../../text/fields.ts'
 import { groupsWithPolicy } from '../../text/problem/docker.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { directions } from '../../topology/policy/entry.ts'
@@ -35,7 +37,7 @@ export function usesDnsProxy(config: CniConfig, sources: PolicySources, hasIpv4:
     )
   if (config.internal || !needsDnsProxy(policy)) return false
   const proxy = hasIpv4 ? dnsProxyAddress : dnsProxyAddress6
-  const { nameservers }: { nameservers?: unknown } = Object(config.dns)
+  const { nameservers } = fieldsOf(config.dns)
   const servers = [nameservers ?? []].flat()
   const isOnlyProxy = servers.every((one) => one === proxy)
   // A stored list can get a name at any time.

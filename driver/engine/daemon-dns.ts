@@ -2,6 +2,7 @@
 import { statSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { errorMessage } from '../../text/error.ts'
+import { fieldsOf } from '../../text/fields.ts'
 import { readIfExists } from '../../text/file.ts'
 import { parseJson } from '../../text/json.ts'
 
@@ -28,7 +29,7 @@ export function readDaemonDns(dockerSocket: string, proc = '/proc'): DaemonDns {
     const words = isRunning ? rest : []
     file = valuesOf(words, '--config-file').at(-1) ?? '/etc/docker/daemon.json'
     const text = readIfExists(file)?.trim()
-    const settings: Readonly<Record<string, unknown>> = Object(text ? parseJson(text) : {})
+    const settings = fieldsOf(text ? parseJson(text) : {})
     const listOf = (key: string) =>
       [...valuesOf(words, `--${key}`), settings[key]]
         .flat()

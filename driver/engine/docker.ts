@@ -8,6 +8,7 @@ import { existsSync } from 'node:fs'
 import Dockerode from 'dockerode'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import { errorMessage, hasCode } from '../../text/error.ts'
+import { fieldsOf } from '../../text/fields.ts'
 import { jobLabel, jobNameLabel, jobNetworkName, jobOfNetwork } from '../../text/job.ts'
 import { canonicalAddress, formatBlock, parseBlock } from '../../topology/cidr.ts'
 import { within } from '../error.ts'
@@ -306,7 +307,7 @@ async function startContainer(docker: Dockerode, id: string): Promise<void> {
     await docker.getContainer(id).start()
   } catch (error) {
     const notModified = 304
-    if (Object(error).statusCode !== notModified) throw error
+    if (fieldsOf(error).statusCode !== notModified) throw error
   }
 }
 

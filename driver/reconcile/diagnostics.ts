@@ -33,7 +33,7 @@ function networkProblem(
   if (reader.get('router', router)?.adminUp === false)
     return { code: 'router-down', network, router: nameOf(router) }
   if (routerPort === '') return undefined
-  const peer = reader.get('port', reader.get('port', routerPort)?.peer ?? '')
+  const peer = reader.get('port', reader.get('port', routerPort)?.peer)
   if (peer === undefined) return { code: 'router-link-missing', network }
   const down = [routerPort, peer.id].find((port) => reader.get('port', port)?.adminUp === false)
   return down === undefined ? undefined : { code: 'router-link-down', network, port: nameOf(down) }

@@ -88,7 +88,7 @@ function describePool(reader: Reader, pool: Pool): string {
 function addressTaken(own: Reader, cluster: Reader, address: string, bridge: string): string {
   const holder = (reader: Reader) => {
     const [port] = reader.holders(staticEntryMark(bridge, address))
-    const endpoint = reader.get('endpoint', port?.id ?? '')
+    const endpoint = reader.get('endpoint', port?.id)
     if (endpoint === undefined) return port === undefined ? 'a reservation' : `port ${port.id}`
     const host = label(reader, 'host', endpoint.host)
     return `container ${label(reader, 'endpoint', endpoint.id)} on host ${host}`

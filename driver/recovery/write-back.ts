@@ -206,7 +206,7 @@ function writeAddress(draft: Draft, { host, isOutdated }: WriteBackPlan, address
   const stored = draft.get('address', address.id)
   if (stored?.gateway === true && address.gateway) return
   if (stored !== undefined && !isOutdated(draft, stored.host)) return
-  const isOrphan = draft.get('removedHost', address.host ?? '') !== undefined
+  const isOrphan = draft.get('removedHost', address.host) !== undefined
   draft.put('address', isOrphan ? { ...address, host } : address)
 }
 

@@ -3,6 +3,8 @@
  * for such a start. It keeps the message in `State.Error` until the container next runs, so a container with that
  * message has not run since Docker or a user tried to start it. `docker stop` of such a container leaves no trace.
  */
+
+import { fieldsOf } from '../../text/fields.ts'
 import { temporaryMark } from '../error.ts'
 
 const limits = { reasonLength: 300 } as const
@@ -51,7 +53,7 @@ export function readFailedStart(
   description: unknown,
   driver: string,
 ): FailedStart | undefined {
-  const { Name = id, Config, HostConfig, State = {} }: Description = Object(description)
+  const { Name = id, Config, HostConfig, State = {} }: Description = fieldsOf(description)
   const { Status = '', Error: error, ExitCode = 0, StartedAt = '' } = State
   if (!error || !['created', 'exited', 'restarting'].includes(Status)) return undefined
   if (Config?.Labels?.['com.docker.swarm.task.id'] !== undefined) return undefined

@@ -10,6 +10,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, type Source } from '../../runtime/trigger.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import { errorMessage } from '../../text/error.ts'
+import { fieldsOf } from '../../text/fields.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { awaitedHosts } from '../../topology/recovery.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -175,9 +176,9 @@ export class Starter {
 
   /** Returns whether Docker is about to restart a container in the namespace of one that is down. */
   #awaitsOwner(description: unknown): boolean {
-    const { State, HostConfig } = Object(description)
-    const owner = String(HostConfig?.NetworkMode).replace('container:', '')
-    return State?.Restarting === true && this.#down.has(owner)
+    const { State, HostConfig } = fieldsOf(description)
+    const owner = String(fieldsOf(HostConfig).NetworkMode).replace('container:', '')
+    return fieldsOf(State).Restarting === true && this.#down.has(owner)
   }
 
   #judge(failed: FailedStart): void {

@@ -5,6 +5,7 @@
 
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
+import { fieldsOf } from '../../text/fields.ts'
 import { fromJsonLines, toJsonLines } from '../../text/file.ts'
 
 /** `report` lasts until the container runs or is removed. `report-briefly` turns into `ignore` by itself. */
@@ -58,6 +59,10 @@ export class Verdicts {
 }
 
 function isVerdict(value: unknown): value is Verdict {
-  const { id, startedAt, action } = Object(value)
-  return typeof id === 'string' && typeof startedAt === 'string' && actions.includes(action)
+  const { id, startedAt, action } = fieldsOf(value)
+  return (
+    typeof id === 'string' &&
+    typeof startedAt === 'string' &&
+    actions.some((known) => known === action)
+  )
 }

@@ -10,7 +10,7 @@
  */
 
 import type { Links } from '../../datapath/link.ts'
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage, reportedElsewhere } from '../../text/error.ts'
 import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { DriverContext } from '../context.ts'
@@ -49,7 +49,7 @@ export function allocateNetwork(
   const { id } = planOf({ links }, families(request))
   // Each new leader allocates all existing networks again.
   // The agent reports a failure of its start, and `restore` its own.
-  void Promise.allSettled([started.then(({ context }) => restore(context, id))])
+  started.then(({ context }) => restore(context, id)).catch(reportedElsewhere)
   return { Options: request.Options }
 }
 

@@ -5,11 +5,22 @@
  *
  * A scan must not hide the connections of other ports. The sensor therefore has a quota for each container, the
  * ports take turns in the simulations, and a loss is noted for the port that has it.
+ *
+ * Every entry is in `#known`. `#waiting` and `#byDestination` only index it, and `#unlink` removes an entry from both.
+ *
+ *   sensor ──▶ reported ── packets that need a verdict ──▶ waiting ── evicted or replaced ──▶ loss
+ *               │  ▲  ▲                                       │
+ *               │  │  └────────────── simulated ──────────────┘
+ *               ├──┘ packets under the last verdict
+ *               └── evicted, or its container was removed ──▶ forgotten
+ *
+ * In either state, an entry is also in `#muted` while the sensor will not announce it. `step` reads it afterwards.
  */
 
 import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'
 import { protoTcp } from '../../packet/extract.ts'
 import { ipProto, tunnelId } from '../../packet/key-fields.ts'
+import { assertInvariant } from '../../runtime/invariant.ts'
 import { Offenders } from '../../runtime/offenders.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import type { Problem } from '../../text/problem/index.ts'
@@ -228,6 +239,8 @@ export class Traffic {
     if (sensor === undefined) return false
     const nowMs = now()
     this.#forgetDeparted(sensor, nowMs)
+    const indexed = Math.max(this.#waiting.size, this.#byDestination.size)
+    assertInvariant(indexed <= this.#known.size, 'a forgotten sensor entry leaves its indexes')
     for (const port of this.#dependencies.points.unwatched) this.noteLoss(port)
     let reads = this.#readChanged(sensor, limits.reads)
     for (const [id, endMs] of this.#muted) {
@@ -452,6 +465,7 @@ export class Traffic {
       isListed: wasListed,
       unreported: { packets = 0, lastMs = 0 } = {},
     } = known
+    assertInvariant(this.#known.get(seen.id) === known, 'only current sensor entries are simulated')
     const { sensor, topology, denials } = this.#dependencies
     const from = topology.ingressOf(seen.sample)?.id ?? ''
     known.period = this.#period

@@ -33,7 +33,7 @@ export function proxyTarget(
     ({ hostAddress = everyAddress }) => hostAddressesOverlap(hostAddress, address),
   )
   const [first] = mappings
-  const endpoint = reader.get('endpoint', first?.endpoint ?? '')
+  const endpoint = reader.get('endpoint', first?.endpoint)
   // The agent holds no socket for the ports of a CNI runtime or of a Swarm service.
   if (first === undefined || endpoint === undefined || endpoint.cni !== undefined) return undefined
   if (address !== loopback6) {

@@ -108,7 +108,7 @@ class Impact {
     const port = this.#reader.get('port', id) ?? this.#deleted.get(id)
     if (port?.kind !== 'bridge') return this.#withProvider(port?.router)
     // The container of a network with egress adds nothing to what its network or its endpoint decides.
-    const network = this.#reader.get('network', this.#reader.get('endpoint', id)?.network ?? '')
+    const network = this.#reader.get('network', this.#reader.get('endpoint', id)?.network)
     return network !== undefined && isServed(network) ? [] : this.#ofBridge(port.bridge)
   }
 

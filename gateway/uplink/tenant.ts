@@ -70,7 +70,7 @@ export function planTenant(
 /** Returns the tenants that are linked to a provider. */
 export function linkedTenants(reader: Reader, provider: string): readonly string[] {
   return referrers(reader, 'port', 'router', provider).flatMap(({ id, peer }) => {
-    const other = id === `${peer}-provider` ? reader.get('port', peer ?? '') : undefined
+    const other = id === `${peer}-provider` ? reader.get('port', peer) : undefined
     return other?.kind === 'router' ? other.router : []
   })
 }

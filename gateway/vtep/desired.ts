@@ -113,7 +113,7 @@ function macLocations(
       locations.set(entry.mac, entry.port)
   for (const port of ports) {
     if ((port.vlan ?? 0) !== vlan) continue
-    const peer = reader.get('port', port.peer ?? '')
+    const peer = reader.get('port', port.peer)
     if (peer?.kind === 'router') locations.set(peer.mac, port.id)
     for (const { mac } of port.stations ?? []) locations.set(mac, port.id)
   }

@@ -1,4 +1,6 @@
 /** A parser for a stream of JSON objects without delimiters (RFC 7047, section 4). */
+
+import { fieldsOf } from '../../text/fields.ts'
 import { VtepError } from './error.ts'
 
 const quote = 0x22
@@ -12,7 +14,7 @@ export type JsonObject = Readonly<Record<string, unknown>>
 
 /** Returns the value if it is an object, and an empty object otherwise. */
 export function objectOf(value: unknown): JsonObject {
-  return typeof value === 'object' && value !== null ? Object(value) : {}
+  return fieldsOf(value)
 }
 
 /** Splits a byte stream into JSON objects. */

@@ -41,7 +41,7 @@ export class LocalMacs {
     const isShared = tables.rows('Physical_Switch').size > 1
     for (const [uuid, { MAC: mac, logical_switch, locator }] of tables.rows('Ucast_Macs_Local')) {
       const own = switches.get(logical_switch)?.port
-      const port = store.get('port', own?.id ?? '')
+      const port = store.get('port', own?.id)
       if (port?.kind !== 'bridge' || ids.size >= limits.macs) continue
       if (isShared && tables.rows('Physical_Locator').get(locator)?.dst_ip !== own?.tunnel.address)
         continue

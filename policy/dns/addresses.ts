@@ -2,10 +2,18 @@
  * The addresses that this host's containers have resolved. The forwarding worker has a copy of those that are in a
  * group. Removing an address cuts its connections, so only the worker removes one, after it has found none. A client
  * may never look a name up again, so an address also stays while it is used or its name still resolves to it.
+ *
+ *   lookup ──▶ unconfirmed ── the worker has opened it ──▶ open ── expired or oldest ──▶ leaving ── unused ──▶ removed
+ *                 ▲  ▲                                       │                              │
+ *                 │  └──── a new group, or a new list ───────┘                              │
+ *                 └─────── in use, looked up again, or no response from the worker ─────────┘
+ *
+ * Only an open address, whose `confirmed` equals its `version`, is returned to a client without a call of the worker.
  */
 
 import { isWorkerDown } from '../../agent/worker/down.ts'
 import { membersOf, type Releasable } from '../../agent/worker/resolved.ts'
+import { assertInvariant } from '../../runtime/invariant.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
@@ -354,7 +362,10 @@ export class ResolvedAddresses {
         this.#scope.warn(`cannot allow resolved addresses: ${errorMessage(error)}`)
       return false
     }
-    for (const [stored, version] of versions) stored.confirmed = version
+    for (const [stored, version] of versions) {
+      assertInvariant(version <= stored.version, 'the version of a resolved address only grows')
+      stored.confirmed = version
+    }
     return true
   }
 
@@ -419,6 +430,7 @@ export class ResolvedAddresses {
       const table = this.#tables.get(port)
       if (!stored.isLeaving || table?.get(address) !== stored) continue
       if (removed?.[at] === true) {
+        assertInvariant(stored.confirmed < stored.version, 'a leaving address is not open')
         table.delete(address)
         this.full.delete(port)
         if (stored.groups.length > 0) this.#noteExpired(stored)

@@ -18,7 +18,7 @@ import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
-import { errorMessage, hasCode } from '../../text/error.ts'
+import { errorMessage, hasCode, reportedElsewhere } from '../../text/error.ts'
 import {
   jobIdPattern,
   jobLabel,
@@ -149,9 +149,9 @@ export class Jobs {
   #removeEarly(id: string): void {
     if (!this.#exited.has(id)) return
     const { client } = this.#dependencies.docker
-    void Promise.allSettled([
-      this.#locks.take(id, () => this.#inTurn(() => client.removeJobNetwork(id))),
-    ])
+    this.#locks
+      .take(id, () => this.#inTurn(() => client.removeJobNetwork(id)))
+      .catch(reportedElsewhere)
   }
 
   #inTurn<Result>(request: () => Promise<Result>): Promise<Result> {

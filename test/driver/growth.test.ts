@@ -15,7 +15,7 @@ class CountedObjects extends Objects {
   /** The number of objects that have been read, by kind. */
   reads: Partial<Record<Kind, number>> = {}
 
-  override get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined {
+  override get<K extends Kind>(kind: K, id: string | undefined): ObjectOf<K> | undefined {
     this.#add(kind, 1)
     return super.get(kind, id)
   }

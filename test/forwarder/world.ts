@@ -45,7 +45,7 @@ export class Topology {
     return this.#batch([change(before, id, undefined, before.value)])
   }
 
-  get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined {
+  get<K extends Kind>(kind: K, id: string | undefined): ObjectOf<K> | undefined {
     // The key includes the kind, so the value has that kind.
     return this.#objects.get(`${kind} ${id}`)?.value as ObjectOf<K> | undefined
   }

@@ -12,6 +12,7 @@ const pure = ['packet', 'text', 'topology'] as const
 const basics = [...pure, 'runtime'] as const
 const forwarding = [
   ...pure,
+  'runtime/invariant.ts',
   'runtime/offenders.ts',
   'datapath/datapath.ts',
   'datapath/pools.ts',
@@ -380,6 +381,13 @@ test('the shortest cycle is detected', (t) => {
 const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] = [
   [/throw new (Type|Range)?Error\(/, 'a bare error: give it a class with a code', () => true],
   [/@ts-(ignore|expect-error)/, 'an escape from the type system', () => true],
+  [/(?<![\w.#])Object\(/, 'a value of the type any: use fieldsOf', () => true],
+  [/\.get\('\w+', [^()]* \?\? ''\)/, 'an empty id: the store accepts undefined', () => true],
+  [
+    /(^ *|\))\.(label|mov|op|load|store|when|jump|helper|exit)\(/,
+    'a chain of instructions: write each as a statement',
+    isProgram,
+  ],
   [/\b(TODO|FIXME|XXX|HACK)\b/, 'an unfinished-work marker', () => true],
   [/(?<!\.)\bexec(Sync)?\(|shell: true/, 'a shell', () => true],
   [
@@ -421,6 +429,11 @@ const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] 
   [/\.\.\.\{ \w+,|\b(const|let) \[[\w, ]+\](: \[.*\])? = \[[^.]*\]$/, 'a packed line', () => true],
   [/\b(interface|type) \w*World\b/, 'a nonstandard name: use the suffix Dependencies', () => true],
 ]
+
+/** Returns true for the files that emit eBPF. A line is one instruction there, so they have no limit of lines. */
+function isProgram(path: string): boolean {
+  return sources.some((source) => source.path === path && source.text.includes('a: Assembler'))
+}
 
 /** Returns true for the code that receives a scope. The store and single connections have their own timers. */
 function isMainThread(path: string): boolean {
@@ -490,6 +503,7 @@ test('files, functions and lines are within the size limits', (t) => {
   const long = sources.flatMap(({ path, text }) => {
     const lines = text.trimEnd().split('\n')
     const wide = lines.filter((line) => line.length > limits.columns)
+    if (wide.length === 0 && isProgram(path)) return []
     return [
       ...(lines.length > limits.fileLines ? [`${path}: ${lines.length} lines`] : []),
       ...wide.map(() => `${path}: a line over ${limits.columns}`),

@@ -33,7 +33,8 @@ export class Overlay implements Draft, Indexed {
     this.#base = base
   }
 
-  get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined {
+  get<K extends Kind>(kind: K, id: string | undefined): ObjectOf<K> | undefined {
+    if (id === undefined) return undefined
     return this.#isTouched(kind, id) ? this.#written.get(kind, id) : this.#base.get(kind, id)
   }
 

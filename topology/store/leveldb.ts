@@ -17,6 +17,7 @@ import { mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { ClassicLevel } from 'classic-level'
 import { errorMessage } from '../../text/error.ts'
+import { fieldsOf } from '../../text/fields.ts'
 import { StoreError } from '../error.ts'
 import { type Kind, kinds } from '../model.ts'
 import { parseObject } from '../parse.ts'
@@ -317,8 +318,8 @@ function readObjects(
   const [, name, id] = key.match(/^\/midonet\/v1\/([A-Za-z]+)\/(.+)$/) ?? []
   try {
     const value: unknown = JSON.parse(text)
-    if (name === undefined || Object(value).id !== id)
-      throw corrupt(dir, `${key} has the id ${Object(value).id}`)
+    if (name === undefined || fieldsOf(value).id !== id)
+      throw corrupt(dir, `${key} has the id ${fieldsOf(value).id}`)
     return update({ kind: name, value }).map((stored) => entryOf(dir, key, stored))
   } catch (error) {
     if (error instanceof StoreError) throw error

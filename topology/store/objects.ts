@@ -99,7 +99,8 @@ export class Objects implements Indexed {
     }
   }
 
-  get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined {
+  get<K extends Kind>(kind: K, id: string | undefined): ObjectOf<K> | undefined {
+    if (id === undefined) return undefined
     this.#log?.object(kind, id)
     return this.#table(kind)?.entry(id)?.value
   }

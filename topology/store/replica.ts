@@ -80,7 +80,7 @@ export class ReplicaStore implements Store {
     return this.#failure?.problem
   }
 
-  get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined {
+  get<K extends Kind>(kind: K, id: string | undefined): ObjectOf<K> | undefined {
     return this.#objects.get(kind, id)
   }
 

@@ -34,7 +34,8 @@ export interface ChangeBatch {
 
 /** Read access to objects. Within a transaction, reads include the transaction's writes. */
 export interface Reader {
-  get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined
+  /** Returns an object. `id` may be an optional reference of another object. */
+  get<K extends Kind>(kind: K, id: string | undefined): ObjectOf<K> | undefined
   /** Returns the objects of a kind, ordered by id. */
   list<K extends Kind>(kind: K): readonly ObjectOf<K>[]
   /** Returns the objects that have a mark (topology/references.ts), from an index and in no particular order. */

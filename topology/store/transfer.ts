@@ -7,6 +7,7 @@
  * versions ignore these fields, but would reject a longer header or a trailer.
  */
 
+import { fieldsOf } from '../../text/fields.ts'
 import { listComplete } from '../address-group.ts'
 import { InvalidObjectError, StoreError, TopologyError } from '../error.ts'
 import { type Kind, kinds, type ObjectOf } from '../model.ts'
@@ -173,8 +174,8 @@ function entryOf({ kind: name, value }: Stored, line: number): Entry {
     return { kind, id: object.id, value: object } as Entry
   } catch (error) {
     if (!(error instanceof InvalidObjectError)) throw error
-    const given = error.field.split('.').reduce((part, key) => Object(part)[key], value)
-    const { id } = Object(value)
+    const given = error.field.split('.').reduce((part, key) => fieldsOf(part)[key], value)
+    const { id } = fieldsOf(value)
     const what = `line ${line}: ${kind}${typeof id === 'string' ? ` ${id.slice(0, 192)}` : ''}`
     const problem = error.message.slice(kind.length)
     const found = given === undefined ? '' : `; found ${shown(given)}`

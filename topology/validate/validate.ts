@@ -102,7 +102,7 @@ function checkUnused(kind: Kind, id: string, outcome: Indexed): void {
 /** A container's generated rules mean nothing to the user, so a message names the container instead. */
 function userOf(holder: Entry, outcome: Indexed): Pick<Entry, 'kind' | 'id'> {
   const chain = holder.kind === 'rule' ? outcome.get('rule', holder.id)?.chain : undefined
-  const member = outcome.get('endpoint', parseMemberChain(chain ?? '')?.endpoint ?? '')
+  const member = outcome.get('endpoint', parseMemberChain(chain ?? '')?.endpoint)
   return member === undefined ? holder : { kind: 'endpoint', id: member.id }
 }
 

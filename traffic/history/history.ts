@@ -3,6 +3,7 @@
 import { largest } from '../../runtime/offenders.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
+import { fieldsOf } from '../../text/fields.ts'
 import { fromJsonLines, LineFile, readIfExists } from '../../text/file.ts'
 import type { Direction } from '../../topology/policy/entry.ts'
 
@@ -163,7 +164,7 @@ function ownerOf({ from, src, to, peers }: FlowLine): string {
 }
 
 function isFlow(value: unknown): value is FlowLine {
-  const fields: Readonly<Record<string, unknown>> = Object(value)
+  const fields = fieldsOf(value)
   const hasTexts = texts.every((name) => typeof fields[name] === 'string')
   return hasTexts && numbers.every((name) => Number.isFinite(fields[name]))
 }

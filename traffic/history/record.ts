@@ -12,7 +12,7 @@ import type { RecentContainers } from '../../policy/recent.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { isDoctorsFlow } from '../../text/doctor-names.ts'
-import { errorMessage, hasCode } from '../../text/error.ts'
+import { errorMessage, hasCode, reportedElsewhere } from '../../text/error.ts'
 import type { Names } from '../../text/names.ts'
 import type { Connection, TrafficEvents } from '../connection.ts'
 import type { DeniedLookup } from '../denied-lookups.ts'
@@ -155,7 +155,7 @@ export class TrafficRecord {
     const names = withInfrastructure(reader, this.#dependencies.names)
     const naming = { reader, names, peers: new PeerNames(reader, names), recent }
     // The wait for names overlaps with the earlier reports. Without a name, a line has the address.
-    const named = Promise.allSettled([namesSettled()])
+    const named = namesSettled().catch(reportedElsewhere)
     this.#waiting++
     void this.#queue.take('', async () => {
       await named

@@ -1,5 +1,6 @@
 /** The observation of one network: the list entries that its services have needed, with replicas merged. */
 import { isDeepStrictEqual } from 'node:util'
+import { fieldsOf } from '../../text/fields.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import {
   type Direction,
@@ -88,7 +89,7 @@ export class Observation {
 
   /** Reads the result of `toJSON`, and skips invalid entries. Returns undefined if the value is not an observation. */
   static from(value: unknown): Observation | undefined {
-    const saved: Readonly<Record<string, unknown>> = Object(value)
+    const saved = fieldsOf(value)
     const { network, networkKey, dns, firstMs, lastMs, observedMs } = saved
     if (!isName(network) || !isTime(firstMs) || !isTime(lastMs) || !isTime(observedMs))
       return undefined
@@ -102,7 +103,7 @@ export class Observation {
     for (const loss of losses) if (textsOf(saved.losses).includes(loss)) read.lose(loss)
     if (saved.isRunning === true) read.lose('agent-killed')
     for (const one of Array.isArray(saved.services) ? saved.services : []) {
-      const fields: Readonly<Record<string, unknown>> = Object(one)
+      const fields = fieldsOf(one)
       const project = typeof fields.project === 'string' ? fields.project : undefined
       const service = isName(fields.name) ? read.service(fields.name, project) : undefined
       if (service === undefined) continue

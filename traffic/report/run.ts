@@ -1,6 +1,7 @@
 /** The record of one run of a container, from its first network to the loss of its last. */
 import type { ReportLine, RunReport } from '../../api/report.ts'
 import type { Service } from '../../driver/container/record.ts'
+import { fieldsOf } from '../../text/fields.ts'
 
 /** The number of lines of a run for each verdict, counted separately for lookups and for traffic. */
 export const linesMax = 256
@@ -128,10 +129,6 @@ export class Run {
 
 /** The number of entries of a line. The DNS proxy remembers as many names of an address. */
 const entriesMax = 16
-
-function fieldsOf(value: unknown): Readonly<Record<string, unknown>> {
-  return typeof value === 'object' ? { ...value } : {}
-}
 
 function isText(value: unknown): value is string {
   return typeof value === 'string'

@@ -4,6 +4,7 @@ import { readFileSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { errorMessage, hasCode } from '../../../text/error.ts'
+import { fieldsOf } from '../../../text/fields.ts'
 import { requestJson } from '../../json-request.ts'
 import { CommandError } from '../error.ts'
 
@@ -51,7 +52,7 @@ function hostOfContext(): string {
       timeout: timeoutMs,
     }).trim()
   } catch (error) {
-    const reason = String(Object(error).stderr ?? '').trim() || errorMessage(error)
+    const reason = String(fieldsOf(error).stderr ?? '').trim() || errorMessage(error)
     throw new CommandError(`cannot read Docker's context: ${reason}; ${localEngineAdvice}`)
   }
 }
@@ -88,5 +89,5 @@ export async function inspect<Kind extends keyof Inspected>(
   })
   if (status === 200) return value as Inspected[Kind]
   if (status === 404) return undefined
-  throw new CommandError(`Docker cannot inspect ${name}: ${Object(value).message}`)
+  throw new CommandError(`Docker cannot inspect ${name}: ${fieldsOf(value).message}`)
 }

@@ -5,6 +5,7 @@ import { createServer, type Server, type Socket } from 'node:net'
 import { dirname, join } from 'node:path'
 import type { EndedJob, JobEvent, JobRequest, StartedJob } from '../../../api/job.ts'
 import { errorMessage, hasCode } from '../../../text/error.ts'
+import { fieldsOf } from '../../../text/fields.ts'
 import { jobSocketFolder } from '../../../text/job.ts'
 import { accessAdvice, agentSocket } from '../../agent-socket.ts'
 import { requestJson } from '../../json-request.ts'
@@ -62,7 +63,7 @@ export class Job {
     if (status === 200) return value
     if (status === 404)
       throw new CommandError('the running agent is too old for midonet run; upgrade and restart it')
-    throw new CommandError(String(Object(value).message))
+    throw new CommandError(String(fieldsOf(value).message))
   }
 
   #explain(error: unknown): CommandError {

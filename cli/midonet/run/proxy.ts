@@ -2,6 +2,7 @@
 import { readFileSync, statSync } from 'node:fs'
 import { networkInterfaces } from 'node:os'
 import { errorMessage } from '../../../text/error.ts'
+import { fieldsOf } from '../../../text/fields.ts'
 import { hostAlias } from '../../../text/job.ts'
 import { matchesEntry } from '../../../topology/policy/cover.ts'
 import { parseEntry } from '../../../topology/policy/entry.ts'
@@ -52,10 +53,6 @@ async function environmentOf(socket: string, given: DockerArguments): Promise<re
     ...valuesOf(given, 'env-file').flatMap((path) => readRegular(path).split('\n')),
     ...valuesOf(given, 'env'),
   ]
-}
-
-function fieldsOf(value: unknown): Readonly<Record<string, unknown>> {
-  return typeof value === 'object' ? { ...value } : {}
 }
 
 /** Docker could not read a pipe a second time. */

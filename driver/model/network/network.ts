@@ -198,7 +198,7 @@ function findRouter(
     const hasHostAccess = hostOnlySubnets({ ...plan, options: plan.options.given }).length > 0
     if (!hasGateway || (plan.options.internal && plan.swarm !== true && !hasHostAccess))
       return undefined
-    const earlier = draft.get('router', linked?.router ?? '')
+    const earlier = draft.get('router', linked?.router)
     const isPrivate = earlier !== undefined && earlier.name === undefined
     return { device: isPrivate ? earlier : { id: plan.id, adminUp: true }, owned: true }
   }

@@ -44,7 +44,7 @@ export function endpointOfMember(
   reader: Reader,
   { pool, address }: PoolMember,
 ): Endpoint | undefined {
-  const network = reader.get('network', pool.split(':')[2] ?? '')
+  const network = reader.get('network', pool.split(':')[2])
   const [port] = network ? reader.holders(staticEntryMark(network.bridge, address)) : []
   return port && reader.get('endpoint', port.id)
 }

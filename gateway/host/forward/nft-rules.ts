@@ -1,4 +1,6 @@
 /** The forward chains of other nftables tables, read from the output of `nft --json` (libnftables-json(5)). */
+
+import { fieldsOf } from '../../../text/fields.ts'
 import { type Block, hostCidr, parseBlock } from '../../../topology/cidr.ts'
 import type { Run } from '../exec.ts'
 import type { Family } from '../iptables.ts'
@@ -65,7 +67,7 @@ async function readRules(
   const rules = new Map<string, Rule[]>()
   for (const { chain, expr } of objectsOf(listing, 'rule')) {
     const others = rules.get(String(chain)) ?? []
-    others.push(...parseRule(arrayOf(expr).map(nodeOf), sets))
+    others.push(...parseRule(arrayOf(expr).map(fieldsOf), sets))
     rules.set(String(chain), others)
   }
   return rules
@@ -79,18 +81,14 @@ async function list(
 ): Promise<readonly unknown[]> {
   const { code, stdout } = await run('nft', ['-j', ...options, 'list', ...words])
   try {
-    return code === 0 ? arrayOf(nodeOf(JSON.parse(stdout)).nftables) : []
+    return code === 0 ? arrayOf(fieldsOf(JSON.parse(stdout)).nftables) : []
   } catch {
     return []
   }
 }
 
 function objectsOf(listing: readonly unknown[], kind: string): readonly Node[] {
-  return listing.map(nodeOf).flatMap((entry) => (kind in entry ? [nodeOf(entry[kind])] : []))
-}
-
-function nodeOf(value: unknown): Node {
-  return Object(value)
+  return listing.map(fieldsOf).flatMap((entry) => (kind in entry ? [fieldsOf(entry[kind])] : []))
 }
 
 function arrayOf(value: unknown): readonly unknown[] {
@@ -104,16 +102,16 @@ function parseRule(statements: readonly Node[], sets: Sets): readonly Rule[] {
     const action = actionOf(statement)
     if (action !== undefined) return [{ conditions, action }]
     if ('vmap' in statement) {
-      const { key, data } = nodeOf(statement.vmap)
+      const { key, data } = fieldsOf(statement.vmap)
       const elements = elementsOf(data, sets)
       if (elements === undefined) return [{ conditions, action: { kind: 'unknown' } }]
       return elements.map(arrayOf).flatMap(([value, verdict]) => {
-        const chosen = actionOf(nodeOf(verdict))
+        const chosen = actionOf(fieldsOf(verdict))
         const match = parseMatch({ op: '==', left: key, right: value }, sets)
         return chosen === undefined ? [] : { conditions: [...conditions, ...match], action: chosen }
       })
     }
-    if ('match' in statement) conditions.push(...parseMatch(nodeOf(statement.match), sets))
+    if ('match' in statement) conditions.push(...parseMatch(fieldsOf(statement.match), sets))
     else if (!('counter' in statement || 'log' in statement)) conditions.push(unknown)
   }
   return []
@@ -122,7 +120,7 @@ function parseRule(statements: readonly Node[], sets: Sets): readonly Rule[] {
 function actionOf(statement: Node): Action | undefined {
   for (const kind of ['accept', 'drop', 'return'] as const) if (kind in statement) return { kind }
   for (const kind of ['jump', 'goto'] as const)
-    if (kind in statement) return { kind, chain: String(nodeOf(statement[kind]).target) }
+    if (kind in statement) return { kind, chain: String(fieldsOf(statement[kind]).target) }
   if ('reject' in statement) return { kind: 'drop' }
   return 'queue' in statement ? { kind: 'unknown' } : undefined
 }
@@ -130,21 +128,21 @@ function actionOf(statement: Node): Action | undefined {
 /** Returns the values of an operand, or undefined for a named set that was not read. */
 function elementsOf(operand: unknown, sets: Sets): readonly unknown[] | undefined {
   if (typeof operand === 'string' && operand.startsWith('@')) return sets.get(operand)
-  return arrayOf(nodeOf(operand).set ?? operand)
+  return arrayOf(fieldsOf(operand).set ?? operand)
 }
 
 /** Converts a match. A match on a header also implies that header's protocol. */
 function parseMatch({ op, left, right }: Node, sets: Sets): readonly Condition[] {
-  const { meta, ct, payload } = nodeOf(left)
-  const { protocol, field } = nodeOf(payload)
+  const { meta, ct, payload } = fieldsOf(left)
+  const { protocol, field } = fieldsOf(payload)
   const implied: Condition[] = []
   if (protocol === 'ip' || protocol === 'ip6')
     implied.push({ field: 'family', family: protocol === 'ip' ? 4 : 6 })
   else if (typeof protocol === 'string' && protocol !== 'th')
     implied.push({ field: 'protocol', names: [protocol] })
-  const values = elementsOf(right, sets)?.map((one) => nodeOf(nodeOf(one).elem).val ?? one)
+  const values = elementsOf(right, sets)?.map((one) => fieldsOf(fieldsOf(one).elem).val ?? one)
   if (values === undefined || !['==', '!=', 'in'].includes(String(op))) return [...implied, unknown]
-  const key = ct === undefined ? (nodeOf(meta).key ?? field) : `ct ${nodeOf(ct).key}`
+  const key = ct === undefined ? (fieldsOf(meta).key ?? field) : `ct ${fieldsOf(ct).key}`
   return [...implied, { ...conditionOf(key, values), isNegated: op === '!=' }]
 }
 
@@ -187,12 +185,12 @@ function conditionOf(key: unknown, values: readonly unknown[]): Condition {
 
 function blockOf(value: unknown): Block | undefined {
   if (typeof value === 'string') return parseBlock(hostCidr(value))
-  const { addr, len } = nodeOf(nodeOf(value).prefix)
+  const { addr, len } = fieldsOf(fieldsOf(value).prefix)
   return parseBlock(`${addr}/${len}`)
 }
 
 function rangeOf(value: unknown): Range | undefined {
-  const [first, last = first] = arrayOf(nodeOf(value).range ?? value)
+  const [first, last = first] = arrayOf(fieldsOf(value).range ?? value)
   if (typeof first !== 'number' || typeof last !== 'number') return undefined
   return { first: BigInt(first), last: BigInt(last) }
 }

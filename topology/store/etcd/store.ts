@@ -169,7 +169,7 @@ export class EtcdStore implements Store {
     return this.#origin?.revision ?? 0
   }
 
-  get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined {
+  get<K extends Kind>(kind: K, id: string | undefined): ObjectOf<K> | undefined {
     return this.#objects.get(kind, id)
   }
 
