@@ -59,7 +59,7 @@ export function readTimers(env: Readonly<Record<string, string | undefined>>): T
       new SettingsError(`${timersVariable}: ${JSON.stringify(entry)} ${problem}`)
     const [, given, digits] = /^(\w+)=(\d+)$/.exec(entry.trim()) ?? []
     if (given === undefined) throw invalid('is not of the form NAME=MILLISECONDS')
-    const name = names.find((one) => one === given)
+    const name = names.find((name) => name === given)
     if (name === undefined) throw invalid(`names no timer; use ${names.join(', ')}`)
     if (name in timers) throw invalid('repeats a timer; remove one of the entries')
     const ms = Number(digits)

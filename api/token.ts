@@ -84,9 +84,9 @@ export function scopeOf(
   const digest = digestOf(token)
   let scope: TokenScope | undefined
   // Every token is compared in constant time, so the timing reveals nothing.
-  for (const one of tokens) {
-    const isMatch = timingSafeEqual(one.digest, digest)
-    if (isMatch && scope !== 'write') scope = one.scope
+  for (const token of tokens) {
+    const isMatch = timingSafeEqual(token.digest, digest)
+    if (isMatch && scope !== 'write') scope = token.scope
   }
   return scope
 }

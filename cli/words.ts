@@ -33,7 +33,7 @@ export function splitWords(typed: string): readonly string[] {
   }
   if (ends !== '') throw new CliError('SYNTAX', `Syntax error at: ${quote} (unterminated quote)`)
   if (word !== undefined) words.push(word)
-  const damaged = words.find((one) => one.includes('\uFFFD'))
+  const damaged = words.find((word) => word.includes('\uFFFD'))
   if (damaged !== undefined)
     throw new CliError(
       'SYNTAX',

@@ -104,7 +104,7 @@ export async function joinCluster(
     hasWireGuard: hasWireGuard(),
   }
   await host.etcd.stop()
-  const voters = [voter, ...token.addresses.filter((one) => one !== voter)]
+  const voters = [voter, ...token.addresses.filter((address) => address !== voter)]
   // A revocation restarts the members of etcd, and no voter can answer meanwhile.
   const isTransient = (error: unknown) => hasCode(error, 'TIMEOUT')
   const admission = await withPorts(place.address, () =>
@@ -154,7 +154,7 @@ async function checkAdmission(
   checkEncryption(host, encrypts)
   const voters = voterAddresses(roster)
   const sources = await Promise.all(voters.map((at) => sourceFor(at, ports.store)))
-  if (sources.every((one) => one === undefined))
+  if (sources.every((source) => source === undefined))
     refuse(
       `cannot connect to TCP port ${ports.store} of ${voters.join(' or ')}; open it in the firewall`,
     )
@@ -193,7 +193,7 @@ export function greet(
   token: Token,
   report: Report,
 ): Promise<{ ca: string; voter: string; hasLedger: boolean }> {
-  const others = token.addresses.filter((one) => findPlace(host, one) === undefined)
+  const others = token.addresses.filter((address) => findPlace(host, address) === undefined)
   if (others.length === 0)
     refuse(
       `the token names ${token.addresses.join(' and ')}, which is an address of this host too; ` +

@@ -87,7 +87,7 @@ export class ClusterController {
   /** Runs a pass, and returns the delay until the next. */
   async pass(): Promise<number> {
     const { host, membership, store } = this.#member
-    const hasSeat = membership.roster.members.some((one) => one.host === host.hostId)
+    const hasSeat = membership.roster.members.some((member) => member.host === host.hostId)
     const own = hasSeat ? await this.#admins.statusAt(membership.address) : undefined
     if (own === undefined || own.leader !== own.id || store === undefined) {
       this.#seen.clear()
@@ -133,7 +133,7 @@ export class ClusterController {
     this.#admins.close([membership.address, ...others.map(({ address }) => address)])
     const nowMs = this.#clock.now()
     for (const id of this.#seen.keys())
-      if (!members.some((one) => one.id === id)) this.#seen.delete(id)
+      if (!members.some((member) => member.id === id)) this.#seen.delete(id)
     for (const { id } of members) {
       const seen = this.#seen.get(id) ?? { firstMs: nowMs, downMs: undefined }
       seen.downMs = statuses.has(id) ? undefined : (seen.downMs ?? nowMs)
@@ -182,7 +182,7 @@ export class ClusterController {
 
   #seatsInRoster({ roster, members, records }: View): Roster['members'] {
     return roster.members.flatMap(({ id, host, address }) => {
-      const member = members.find((one) => one.id === id)
+      const member = members.find((member) => member.id === id)
       if (member === undefined) return []
       const isVoter = !member.isLearner
       const isDown = isVoter && (this.#downMs(id) ?? 0) > this.#voterMs * limits.downShare
@@ -225,7 +225,7 @@ export class ClusterController {
     const staying = registry
       .stayingHosts(records)
       .filter((id) => store.get('removedHost', id) === undefined)
-    const hostOf = (id: string) => roster.members.find((one) => one.id === id)?.host
+    const hostOf = (id: string) => roster.members.find((member) => member.id === id)?.host
     const seats = members.map(
       ({ id, isLearner }): Seat => ({
         id,
@@ -242,9 +242,9 @@ export class ClusterController {
     const isLooking =
       seats.every(({ isVoter }) => isVoter) &&
       (seats.length < targetOf(staying.length, wanted) ||
-        seats.some((one) => one.mustGo || isDead(one)))
+        seats.some((seat) => seat.mustGo || isDead(seat)))
     // A host whose member is dead, for example after it has lost its data, can take a new seat.
-    const seated = seats.filter((one) => !isDead(one)).map(({ id }) => hostOf(id))
+    const seated = seats.filter((seat) => !isDead(seat)).map(({ id }) => hostOf(id))
     const free = records.host.filter(
       ({ id }) =>
         staying.includes(id) && !seated.includes(id) && store.get('hostAlive', id) !== undefined,
@@ -289,7 +289,7 @@ export class ClusterController {
     this.#tried.set(host, this.#clock.now())
     // If this fails, the next pass finds a member without a host and removes it.
     await amendRoster(this.#member, (draft) => {
-      const others = draft.members.filter((one) => one.id !== id)
+      const others = draft.members.filter((member) => member.id !== id)
       draft.members = [...others, { id, host, address, isVoter: false, isDown: false }]
     })
   }

@@ -38,7 +38,7 @@ export interface Identity {
 export function identityOf(certificate: X509Certificate): Identity {
   const fields = certificate.subject.split('\n')
   return {
-    id: fields.find((one) => one.startsWith('CN='))?.slice('CN='.length) ?? '',
+    id: fields.find((field) => field.startsWith('CN='))?.slice('CN='.length) ?? '',
     serial: certificate.serialNumber.toLowerCase(),
     noVote: fields.includes(`OU=${noVoteUnit}`),
   }
@@ -93,6 +93,6 @@ export function isDue(pem: string, addresses: readonly string[], nowMs = Date.no
   const certificate = new X509Certificate(pem)
   const fromMs = Date.parse(certificate.validFrom)
   const toMs = Date.parse(certificate.validTo)
-  const isMoved = addresses.some((one) => certificate.checkIP(one) === undefined)
+  const isMoved = addresses.some((address) => certificate.checkIP(address) === undefined)
   return isMoved || nowMs < fromMs || nowMs > (fromMs + toMs) / 2
 }

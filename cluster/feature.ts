@@ -1,4 +1,4 @@
-/** The cluster as a feature of the agent: its commands, its verdict, and the reaction to a removal or a restore. */
+/** The cluster as a feature of the agent: its commands, its monitor, and the reaction to a removal or a restore. */
 import type { Core, Feature } from '../agent/core.ts'
 import { type ClusterSource, clusterRoutes } from '../api/cluster.ts'
 import { ApiError } from '../api/error.ts'
@@ -10,8 +10,8 @@ import { refuse } from './error.ts'
 import { hostCommands } from './hosts/commands.ts'
 import { followHostState } from './hosts/host-state.ts'
 import type { Member } from './member.ts'
+import type { ClusterMonitor, ClusterSummary } from './monitor.ts'
 import { followSwarmPort } from './tunnel-port.ts'
-import type { ClusterSummary, Verdict } from './verdict.ts'
 
 /** The parts of the agent that the feature uses. */
 export type ClusterCore = Pick<
@@ -29,7 +29,7 @@ export async function startCluster(
   const { member } = cluster
   followHostState(scope, { store, hostId, links, member, waitMs: timers.writeBack })
   followSwarmPort(scope, core)
-  const { verdict, rollout } = member === undefined ? {} : await startMember(scope, core, member)
+  const { monitor, rollout } = member === undefined ? {} : await startMember(scope, core, member)
   const encrypt = async () =>
     rollout?.begin() ??
     refuse(
@@ -38,19 +38,19 @@ export async function startCluster(
     )
   return {
     routes(app) {
-      clusterRoutes(sourceOf(core, cluster, verdict), encrypt)(app)
+      clusterRoutes(sourceOf(core, cluster, monitor), encrypt)(app)
       hostRoutes(hostCommands(store, hostId, member))(app)
     },
-    status: () => ({ cluster: verdict?.summary }),
+    status: () => ({ cluster: monitor?.summary }),
   }
 }
 
 /** A single host does not load these parts. */
 async function startMember(scope: Scope, core: ClusterCore, member: Member) {
-  const { Verdict } = await import('./verdict.js')
+  const { ClusterMonitor } = await import('./monitor.js')
   const { Rollout } = await import('./encryption/rollout.js')
   return {
-    verdict: new Verdict(scope, member, core),
+    monitor: new ClusterMonitor(scope, member, core),
     rollout: new Rollout(scope, member, core.store),
   }
 }
@@ -58,19 +58,19 @@ async function startMember(scope: Scope, core: ClusterCore, member: Member) {
 function sourceOf(
   { docker, names }: ClusterCore,
   cluster: Cluster,
-  verdict: Verdict | undefined,
+  monitor: ClusterMonitor | undefined,
 ): ClusterSource {
   return {
     async status({ check }) {
-      const [status] = await Promise.all([cluster.status(), check && verdict?.probeTunnels()])
-      if (verdict === undefined || status.cluster === undefined) return status
-      return { ...status, cluster: await verdict.complete(status.cluster) }
+      const [status] = await Promise.all([cluster.status(), check && monitor?.probeTunnels()])
+      if (monitor === undefined || status.cluster === undefined) return status
+      return { ...status, cluster: await monitor.complete(status.cluster) }
     },
     async operate(request, report) {
       try {
         return await cluster.operate(request, report)
       } catch (error) {
-        if (!(error instanceof ApiError) || verdict !== undefined) throw error
+        if (!(error instanceof ApiError) || monitor !== undefined) throw error
         // The store of a single host lacks Docker's names, so its conflicts with a cluster contain ids.
         await docker.refresh()
         throw new ApiError(error.code, replaceKnownIds(error.message, names), { cause: error })

@@ -129,7 +129,7 @@ function identify(
 function holderOf({ membership }: MemberView, { publicKey }: Caller) {
   const serial = publicKey && serialOf(publicKey)
   return (
-    membership.roster.ledger?.hosts.find((one) => one.serial === serial) ??
+    membership.roster.ledger?.hosts.find((host) => host.serial === serial) ??
     refuse(removals.unlisted)
   )
 }
@@ -139,7 +139,7 @@ async function requireVoter(member: MemberView, identity: Identity, caller: Call
   const { host, membership } = member
   const { members, ledger } = membership.roster
   const reason = 'only voters get the key of the authority'
-  const seat = members.find((one) => one.host === identity.id)
+  const seat = members.find((member) => member.host === identity.id)
   if (seat === undefined || identity.noVote) refuse(reason)
   if (Date.parse(caller.certificate?.validTo ?? '') < Date.now()) unavailable(reason)
   const admins = new EtcdAdmins(tlsFilesOf(host.files))

@@ -389,7 +389,7 @@ export class Member implements ActiveMember {
     const { files, hostId } = host
     if (existsSync(files.caKey)) return
     const { roster } = membership
-    const members = roster.members.filter((one) => one.host !== hostId)
+    const members = roster.members.filter((member) => member.host !== hostId)
     const voters = voterAddresses({ ...roster, members })
     // The authority may change while a call is under way.
     const keep = (file: string, text: string) => this.#isActive && writeSecretFile(file, text)

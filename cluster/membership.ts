@@ -114,7 +114,7 @@ export function reachableMembers(
   { roster, address }: ClusterMembership,
   hostId: string,
 ): readonly RosterMember[] {
-  return roster.members.map((one) => (one.host === hostId ? { ...one, address } : one))
+  return roster.members.map((member) => (member.host === hostId ? { ...member, address } : member))
 }
 
 /** Returns the address at which the other hosts reach this host. */

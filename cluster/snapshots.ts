@@ -76,7 +76,8 @@ export class Snapshots {
     ageMs: number = this.#member.host.timers.snapshot ?? limits.intervalMs,
   ): Promise<void> {
     const { host, membership } = this.#member
-    if (!membership.roster.members.some((one) => one.host === host.hostId && one.isVoter)) return
+    if (!membership.roster.members.some((member) => member.host === host.hostId && member.isVoter))
+      return
     if (this.#history.isDue(this.#cluster, ageMs)) await this.save(store)
   }
 
@@ -131,14 +132,14 @@ export class SnapshotHistory {
     this.#newest = { path, takenMs: this.#clocks.monotonic() }
     const entries = this.#entries()
     const days = new Set<string>()
-    for (const older of entries.filter((one) => one.cluster === cluster).slice(limits.recent)) {
+    for (const older of entries.filter((entry) => entry.cluster === cluster).slice(limits.recent)) {
       const day = older.time.slice(0, 10)
       if (!days.has(day) && days.size < limits.daily) days.add(day)
       else fs.rmSync(older.path)
     }
-    const clusters = [...new Set(entries.map((one) => one.cluster))]
+    const clusters = [...new Set(entries.map((entry) => entry.cluster))]
     for (const former of clusters.slice(1 + limits.formerClusters)) {
-      for (const one of entries) if (one.cluster === former) fs.rmSync(one.path)
+      for (const entry of entries) if (entry.cluster === former) fs.rmSync(entry.path)
       const folder = join(this.#root, former)
       if (fs.existsSync(folder) && namesIn(folder).length === 0) fs.rmdirSync(folder)
     }
@@ -160,7 +161,7 @@ export class SnapshotHistory {
   #entries(): readonly Entry[] {
     const paths = namesIn(this.#root).flatMap((name) => {
       const path = join(this.#root, name)
-      return folderName.test(name) ? namesIn(path).map((one) => join(path, one)) : path
+      return folderName.test(name) ? namesIn(path).map((name) => join(path, name)) : path
     })
     for (const path of this.#owners.keys()) if (!paths.includes(path)) this.#owners.delete(path)
     return paths

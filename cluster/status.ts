@@ -42,7 +42,7 @@ export async function describeCluster(member: Member): Promise<MemberStatus> {
     ...seats.map(({ host }) => host),
   ])
   const voters = seats.filter(({ isVoter }) => isVoter)
-  const working = voters.filter((one) => (isInconclusive ? !one.isDown : isWorking(one)))
+  const working = voters.filter((voter) => (isInconclusive ? !voter.isDown : isWorking(voter)))
   const { ca, cert } = readCredentials(own.files)
   const staying = records && stayingHosts(records).length
   return {
@@ -70,9 +70,10 @@ function isWorking({ isVoter, status }: Seat): boolean {
 async function askMembers({ host, membership, store }: Member): Promise<Survey> {
   const admins = new EtcdAdmins(tlsFilesOf(host.files))
   // The handshake of a new connection can exceed the time limit on a busy host, so one failure proves nothing.
-  const ask = async (one: RosterMember): Promise<Seat> => {
-    const status = (await admins.statusAt(one.address)) ?? (await admins.statusAt(one.address))
-    return { ...one, status: status?.id === one.id ? status : undefined }
+  const ask = async (member: RosterMember): Promise<Seat> => {
+    const status =
+      (await admins.statusAt(member.address)) ?? (await admins.statusAt(member.address))
+    return { ...member, status: status?.id === member.id ? status : undefined }
   }
   try {
     const [isStoreWorking, seats] = await Promise.all([

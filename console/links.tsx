@@ -23,7 +23,9 @@ export function ContainerLink({ container }: { container: ContainerRef }) {
 
 /** Renders a name, optionally with a port, as a link if exactly one container has it. */
 export function NameLink({ name, topology }: { name: string; topology: TopologyView }) {
-  const [container, other] = topology.containers.filter((one) => one.name === name.split(':')[0])
+  const [container, other] = topology.containers.filter(
+    (container) => container.name === name.split(':')[0],
+  )
   return container && !other ? <a href={containerLink(container)}>{name}</a> : name
 }
 
@@ -37,7 +39,7 @@ export function ContainerLinks({
 }) {
   const links = containers
     .slice(0, listedMax)
-    .map((one) => <ContainerLink key={containerLink(one)} container={one} />)
+    .map((container) => <ContainerLink key={containerLink(container)} container={container} />)
   const rest = containers.length - links.length
   return (
     <>

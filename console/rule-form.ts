@@ -112,7 +112,7 @@ function readPeer(text: string, topology: TopologyView): Peers {
   }
   if (networks.length > 1)
     throw new InputError(`Several networks are named ${name}. Enter the subnet instead.`)
-  const subnets = networks.flatMap((one) => one.subnets)
+  const subnets = networks.flatMap((network) => network.subnets)
   if (subnets.length > 0) return { peers: subnets.map((subnet) => ({ subnet })) }
   if (networks.length > 0) throw new InputError(`Network ${name} has no subnet. Enter an address.`)
   return { peers: [{ subnet: readSubnet(text, topology) }] }

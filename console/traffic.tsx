@@ -35,10 +35,10 @@ export function rangeOf({ range }: Query): typeof hour {
 export function chooseConnections({ traffic, now }: View, query: Query): readonly Connection[] {
   const since = new Date(Date.parse(now) - rangeOf(query).minutes * 60_000).toISOString()
   const matches = matcher(query.filter)
-  return traffic.connections.filter((one) => {
-    const { client, server, src, dst, protocol, port, cause, host, verdict, last } = one
+  return traffic.connections.filter((connection) => {
+    const { client, server, src, dst, protocol, port, cause, host, verdict, last } = connection
     const isWanted = !query.verdict || (query.verdict === 'allowed') === (verdict === 'passed')
-    const names = [...[client, server].map(labelOf), one.dnsNames, one.allowedBy]
+    const names = [...[client, server].map(labelOf), connection.dnsNames, connection.allowedBy]
     return last >= since && isWanted && matches(names, src, dst, protocol, port, cause, host)
   })
 }

@@ -58,11 +58,11 @@ export class FlowMasks {
   }
 
   /** Removes a reference, and removes the mask if none remains. */
-  release(one: FlowMask): void {
-    if (--one.uses > 0) return
-    this.#masks.splice(this.#masks.indexOf(one), 1)
-    this.#freeNumbers.push(one.number)
-    if (this.#last === one) this.#last = undefined
+  release(mask: FlowMask): void {
+    if (--mask.uses > 0) return
+    this.#masks.splice(this.#masks.indexOf(mask), 1)
+    this.#freeNumbers.push(mask.number)
+    if (this.#last === mask) this.#last = undefined
   }
 
   #add(mask: FlowKey): FlowMask {

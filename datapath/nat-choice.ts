@@ -28,8 +28,8 @@ export const hashFactor = 0x9e37_79b1
 /** Returns a 32-bit hash. */
 export function hashWords(words: Iterable<number>): number {
   let hash = 0
-  for (const one of words) {
-    hash = Math.imul(hash ^ one, hashFactor)
+  for (const word of words) {
+    hash = Math.imul(hash ^ word, hashFactor)
     hash ^= hash >>> 15
   }
   return hash >>> 0

@@ -42,7 +42,7 @@ import { Shortage } from './offload/exhaustion.ts'
 import { Migration } from './offload/migration.ts'
 import { placementKinds } from './offload/placement.ts'
 import { PathProbes, promisesOf } from './path-probe.ts'
-import { Independence } from './prepare/independence.ts'
+import { FlowPreparation } from './prepare/preparation.ts'
 import { type SharedUpdate, Sharing } from './sharing.ts'
 import { NatBlocks } from './snat/blocks.ts'
 import type { ForwarderStatus, TraceRequestStatus } from './status.ts'
@@ -93,7 +93,7 @@ export class Forwarder {
   readonly traffic: Traffic
   readonly resolvedUse: ResolvedUse
   readonly tls: Delivery['tls']
-  readonly independence: Independence
+  readonly preparation: FlowPreparation
   readonly #datapath: Datapath
   readonly #now: () => number
   readonly #onRepair: ((what: string) => void) | undefined
@@ -170,7 +170,7 @@ export class Forwarder {
     this.#migration = this.#createMigration(options.portConnectionLimit)
     this.#balancing = this.#createBalancing()
     this.#sim.admits = (sender) => this.#migration?.senders.admit(sender) ?? false
-    this.independence = this.#createIndependence()
+    this.preparation = this.#createPreparation()
     this.#link = new StateLink(datapath, topology.peers)
     this.#probes = new PathProbes({
       promises: () => promisesOf(topology),
@@ -221,8 +221,8 @@ export class Forwarder {
     })
   }
 
-  #createIndependence(): Independence {
-    return new Independence({
+  #createPreparation(): FlowPreparation {
+    return new FlowPreparation({
       datapath: this.#datapath,
       topology: this.topology,
       flows: this.#flows,
@@ -275,7 +275,7 @@ export class Forwarder {
     this.traffic.follow(batch.changes)
     const { tags, bindings, changes } = this.topology.apply(batch)
     this.#points.follow(changes)
-    this.independence.during(() => {
+    this.preparation.during(() => {
       this.#flows.invalidate(tags)
       this.#flows.invalidate(this.#vports.change(bindings))
       this.#flows.invalidate(this.#tunnels.sync())
@@ -367,7 +367,7 @@ export class Forwarder {
   setResolved(addresses: readonly ResolvedAddress[], isMember: boolean): void {
     if (this.#isSettled) this.traffic.prepareResolved(addresses)
     const tags = this.topology.portPolicies.setResolved(addresses, isMember)
-    this.independence.renewing(() => this.#follow(tags))
+    this.preparation.renewing(() => this.#follow(tags))
   }
 
   /** Processes up to `budget` upcalls without blocking, and returns their number. */
@@ -397,7 +397,7 @@ export class Forwarder {
 
   /** Installs some of the flows whose packets have not arrived yet. Returns whether there are more. */
   prepare(): boolean {
-    return this.independence.step()
+    return this.preparation.step()
   }
 
   /** Runs the timers. It is cheap if none is due, so call it after every round. */
@@ -416,7 +416,7 @@ export class Forwarder {
     this.#nextCheckMs = nowMs + limits.checkMs
     this.#delivery.denials.tick(nowMs)
     this.tls.tables.tick()
-    this.independence.check()
+    this.preparation.check()
     this.#follow(this.#delivery.floods.tick(nowMs))
     this.#probes.refreshHosts(nowMs)
     this.handleNewLink()
@@ -545,7 +545,7 @@ export class Forwarder {
       datapath: this.#datapath.kind,
       flows: this.#flows.table.size,
       preparedFlows: this.#flows.table.pinned,
-      isPreparing: this.independence.isPreparing,
+      isPreparing: this.preparation.isPreparing,
       flowLimit: this.#flows.limit,
       masks,
       mapBytes: this.#datapath.mapBytes?.(),
@@ -568,7 +568,7 @@ export class Forwarder {
         ...this.#tunnels.problems(),
         ...this.#meters.problems(),
         ...this.tls.tables.problems(),
-        ...this.independence.problems(this.#now()),
+        ...this.preparation.problems(this.#now()),
         ...this.traffic.problems,
         ...this.#balancing.problems,
         ...this.#lost.problems(counters, this.topology, this.#now()),

@@ -220,8 +220,8 @@ export class Learning {
     return false
   }
 
-  #keepsNeighbor(one: Neighbor, nowMs: number, tags: Tag[]): boolean {
-    const { port, entry } = one
+  #keepsNeighbor(neighbor: Neighbor, nowMs: number, tags: Tag[]): boolean {
+    const { port, entry } = neighbor
     const { address } = entry
     if (learnedOf(port, address) !== entry) {
       // The port may have been replaced, and its replacement may have learned the neighbor again.
@@ -241,8 +241,8 @@ export class Learning {
     // Other hosts may be using the neighbor.
     const isUsed =
       this.#dependencies.sharing.isOn || this.#isInUse(neighborTag(port.id, address), nowMs)
-    if (isUsed && nowMs - one.resolvedMs >= limits.neighborRetryMs) {
-      one.resolvedMs = nowMs
+    if (isUsed && nowMs - neighbor.resolvedMs >= limits.neighborRetryMs) {
+      neighbor.resolvedMs = nowMs
       this.#dependencies.resolve(port, address)
     }
     return true

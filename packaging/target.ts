@@ -24,8 +24,8 @@ export function nativeTarget(): Target {
 
 /** Finds an architecture by any of its names. @throws PackagingError code `INVALID` */
 export function findTarget(name: string): Target {
-  const target = targets.find((one) => one.name === name || one.node === name)
+  const target = targets.find((target) => target.name === name || target.node === name)
   if (target !== undefined) return target
-  const known = targets.map((one) => one.name).join(', ')
+  const known = targets.map((target) => target.name).join(', ')
   throw new PackagingError('INVALID', `unsupported architecture ${name}; use one of ${known}`)
 }

@@ -97,7 +97,7 @@ export function buildDhcp6Reply(
 
 function replyTo(request: Message, lease: Dhcp6Lease, duid: Uint8Array): Uint8Array | undefined {
   const { type, id, options } = request
-  const find = (code: number) => options.find((one) => one.code === code)
+  const find = (code: number) => options.find((option) => option.code === code)
   const client = find(codes.clientId)
   const server = find(codes.serverId)
   const isInformation = type === types.informationRequest
@@ -129,7 +129,7 @@ function replyTo(request: Message, lease: Dhcp6Lease, duid: Uint8Array): Uint8Ar
 /** Returns the options that answer a message, most important first. */
 function bodyOf({ type, options }: Message, lease: Dhcp6Lease): readonly Uint8Array[] | undefined {
   const all = (code: number) =>
-    options.filter((one) => one.code === code).slice(0, limits.associations)
+    options.filter((option) => option.code === code).slice(0, limits.associations)
   if (type === types.release || type === types.decline) return [status(statuses.success)]
   if (type === types.confirm) {
     const held = all(codes.addresses).flatMap(addressesIn)
@@ -154,7 +154,7 @@ function bodyOf({ type, options }: Message, lease: Dhcp6Lease): readonly Uint8Ar
 
 /** Returns an IA_NA with the client's addresses. Its other addresses get a lifetime of 0, which removes them. */
 function assignment(asked: DhcpOption, { addresses, leaseSeconds }: Dhcp6Lease): Uint8Array {
-  const stale = addressesIn(asked).filter((one) => !addresses.includes(one))
+  const stale = addressesIn(asked).filter((address) => !addresses.includes(address))
   const addressOption = (address: bigint, seconds: number) =>
     option(
       codes.address,
@@ -189,8 +189,8 @@ function association(
 function addressesIn({ value }: DhcpOption): readonly bigint[] {
   const reader = new Reader(value)
   reader.bytes(12)
-  return readOptions(reader).flatMap((one) =>
-    one.code === codes.address ? new Reader(one.value).u128() : [],
+  return readOptions(reader).flatMap((option) =>
+    option.code === codes.address ? new Reader(option.value).u128() : [],
   )
 }
 

@@ -137,7 +137,7 @@ function accepts(step: TraceStep, next: TraceStep | undefined): boolean {
 
 /** Quotes entries, as in `egress entry "db:5432" and ingress entry "app:5432"`. */
 export function entriesText(entries: readonly AllowingEntry[]): string {
-  return entries.map((one) => `${one.direction} entry ${quoteEntry(one)}`).join(' and ')
+  return entries.map((entry) => `${entry.direction} entry ${quoteEntry(entry)}`).join(' and ')
 }
 
 function quoteEntry({ entry, storedList }: Pick<RuleOrigin, 'entry' | 'storedList'>): string {
@@ -160,7 +160,7 @@ export function listStepText(
   const direction = listDirectionOf(step.chain.id)
   if (direction === undefined) return []
   // Containers share chains, so only the path shows whose list this is. A load balancer has no such step.
-  const last = typedSteps.slice(0, at).findLast((one) => 'port' in one)?.port ?? port
+  const last = typedSteps.slice(0, at).findLast((step) => 'port' in step)?.port ?? port
   const owner = chainOf(reader, last, direction) === step.chain.id ? last : undefined
   const list = `${direction} list${owner === undefined ? '' : ` of ${replaceIds(owner, names)}`}`
   if (step.code === 'observe-only') return [`${list}: passes only because of observe mode`]

@@ -63,7 +63,9 @@ export function listPolicies(
   const foreign = listForeign(dependencies, containers, name)
   const endpoints =
     name === undefined
-      ? reader.list('endpoint').filter((one) => one.policy ?? findBypassed(reader, one))
+      ? reader
+          .list('endpoint')
+          .filter((endpoint) => endpoint.policy ?? findBypassed(reader, endpoint))
       : select(dependencies, name, foreign.length > 0)
   const configs = new Map(
     containers.flatMap(({ endpoints: own, config }) => own.map(({ id }) => [id, config])),
@@ -114,7 +116,10 @@ function sourcesOf({
 }
 
 function warningsOf(problems: readonly Problem[]): Pick<PolicyInForce, 'warnings'> {
-  const warnings = problems.map((one) => ({ code: one.code, message: formatProblem(one) }))
+  const warnings = problems.map((problem) => ({
+    code: problem.code,
+    message: formatProblem(problem),
+  }))
   return warnings.length === 0 ? {} : { warnings }
 }
 
@@ -127,13 +132,14 @@ function listForeign(
   const host = hostNamer(reader)(hostId)
   const selected = name === undefined ? undefined : selector.findPast(name, containers)
   return containers.flatMap((container) =>
-    container.endpoints.flatMap((one): PolicyInForce[] => {
-      const { networkName: network } = one
+    container.endpoints.flatMap((endpoint): PolicyInForce[] => {
+      const { networkName: network } = endpoint
       const isSelected =
         selected?.containers.includes(container.name) === true &&
         (selected.kind !== 'network' || network === name)
-      if (reader.get('network', one.network) !== undefined || isOwnNetwork(one.network)) return []
-      const problems = findForeignProblems(reader, container, one)
+      if (reader.get('network', endpoint.network) !== undefined || isOwnNetwork(endpoint.network))
+        return []
+      const problems = findForeignProblems(reader, container, endpoint)
       if (problems.length === 0 || (name !== undefined && !isSelected)) return []
       return [{ container: container.name, network, host, mode: 'none', ...warningsOf(problems) }]
     }),

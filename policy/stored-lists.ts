@@ -98,8 +98,8 @@ async function changeList(
   return {
     ...describe(dependencies, store, list),
     created: before === undefined,
-    added: list.entries.filter((one) => !before?.entries.includes(one)),
-    removed: before?.entries.filter((one) => !list.entries.includes(one)) ?? [],
+    added: list.entries.filter((entry) => !before?.entries.includes(entry)),
+    removed: before?.entries.filter((entry) => !list.entries.includes(entry)) ?? [],
     pendingHosts: down.map(hostNamer(store)),
   }
 }
@@ -129,7 +129,8 @@ function putList(dependencies: StoredListDependencies, draft: Draft, change: Lis
     )
   const list = { ...before, id: name, entries }
   // A revocation must always be possible.
-  if (entries.some((one) => !before?.entries.includes(one))) checkUsers(dependencies, draft, list)
+  if (entries.some((entry) => !before?.entries.includes(entry)))
+    checkUsers(dependencies, draft, list)
   draft.put('policyList', list)
   return { before, list }
 }
@@ -137,7 +138,7 @@ function putList(dependencies: StoredListDependencies, draft: Draft, change: Lis
 function entriesAfter(before: readonly string[], { operation, name, entries }: ListChange) {
   if (operation === 'set') return [...entries]
   if (operation === 'add') return [...new Set([...before, ...entries])]
-  const missing = entries.find((one) => !before.includes(one))
+  const missing = entries.find((entry) => !before.includes(entry))
   if (missing === undefined) return before.filter((one) => !entries.includes(one))
   // A user who believes that an entry is gone is worse off than one who sees an error.
   const similar =

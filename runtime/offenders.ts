@@ -45,6 +45,6 @@ export function largest<Key, Group extends { readonly size: number }>(
   above: number,
 ): readonly [Key, Group] | undefined {
   let found: readonly [Key, Group] | undefined
-  for (const one of groups) if (one[1].size > (found?.[1].size ?? above)) found = one
+  for (const group of groups) if (group[1].size > (found?.[1].size ?? above)) found = group
   return found
 }

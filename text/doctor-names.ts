@@ -21,6 +21,6 @@ export function isDoctorsFlow({
   dst,
 }: Readonly<Record<'from' | 'to' | 'src' | 'dst', string>>): boolean {
   const isInside = (address: string) =>
-    doctorSubnets.some((one) => one === address.replace(/\d+$/, '0/24'))
+    doctorSubnets.some((subnet) => subnet === address.replace(/\d+$/, '0/24'))
   return [from, to].every(isOfDoctor) && [src, dst].every(isInside)
 }

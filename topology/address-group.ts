@@ -72,7 +72,7 @@ export function putGroup(draft: Draft, wanted: AddressGroup): void {
   const deltas = deltasOf(draft, wanted.id)
   const before = new Set(existing && applyDeltas(existing.addresses, deltas))
   const after = new Set(wanted.addresses)
-  const added = wanted.addresses.filter((one) => !before.has(one))
+  const added = wanted.addresses.filter((address) => !before.has(address))
   const removed = [...before].filter((one) => !after.has(one))
   if (existing === undefined || added.length + removed.length > limits.short) {
     for (const { id } of deltas) draft.delete('groupedAddress', id)
@@ -130,7 +130,9 @@ function setMembership(
 function isListed({ addresses }: AddressGroup, address: string): boolean {
   if (addresses.includes(address)) return true
   // An IPv6 address has several text forms.
-  return address.includes(':') && addresses.some((one) => canonicalAddress(one) === address)
+  return (
+    address.includes(':') && addresses.some((candidate) => canonicalAddress(candidate) === address)
+  )
 }
 
 /** Applies deltas to an address list. */
@@ -138,7 +140,9 @@ function applyDeltas(addresses: readonly string[], deltas: readonly GroupedAddre
   const removed = new Set(deltas.flatMap(({ address, isMember }) => (isMember ? [] : address)))
   const added = deltas.flatMap(({ address, isMember }) => (isMember ? address : []))
   const remaining =
-    removed.size === 0 ? addresses : addresses.filter((one) => !removed.has(canonicalAddress(one)))
+    removed.size === 0
+      ? addresses
+      : addresses.filter((address) => !removed.has(canonicalAddress(address)))
   return [...remaining, ...added]
 }
 

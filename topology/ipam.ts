@@ -127,8 +127,8 @@ export function releasePool(draft: Draft, id: string, host?: string): void {
   // Docker may release a pool before it deletes the network. If two hosts do that at once, the gateway can have
   // passed to the host that has already released it.
   const isCounted = networksOverlapping(draft, pool.subnet).some((one) => one.host === host)
-  const isOfOther = (one: Address) =>
-    host !== undefined && (one.host ?? host) !== host && !(one.gateway && isCounted)
+  const isOfOther = (address: Address) =>
+    host !== undefined && (address.host ?? host) !== host && !(address.gateway && isCounted)
   if (!referrers(draft, 'address', 'pool', id).some(isOfOther)) deletePool(draft, id)
 }
 

@@ -26,15 +26,17 @@ export function networksNamed(
   { networks, bridges, names }: NamedObjects,
   name: string,
 ): readonly Network[] {
-  const bridge = bridges.find((one) => one.name === name)
-  const inDocker = new Set(names.filter((one) => one.names[0] === name).map(({ id }) => id))
+  const bridge = bridges.find((bridge) => bridge.name === name)
+  const inDocker = new Set(
+    names.filter((candidate) => candidate.names[0] === name).map(({ id }) => id),
+  )
   const found = [
-    networks.filter((one) => one.bridge === bridge?.id),
+    networks.filter((network) => network.bridge === bridge?.id),
     networks.filter(({ options }) => options[networkNameKey] === name),
     networks.filter(({ id, swarm }) => inDocker.has(id) && swarm !== true),
   ].find(({ length }) => length > 0)
   const used = new Set(found?.map((one) => one.bridge))
-  return networks.filter((one) => used.has(one.bridge))
+  return networks.filter((network) => used.has(network.bridge))
 }
 
 /** Returns the subnets of both address families. */

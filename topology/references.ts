@@ -402,7 +402,7 @@ function plainMarksOf({ kind, value }: Entry): readonly string[] {
 
 function memberMarks({ securityGroups = [], address, address6 }: Endpoint): readonly string[] {
   const addresses = ['', ...[address, address6].flatMap((cidr) => cidr?.split('/')[0] ?? [])]
-  return securityGroups.flatMap((group) => addresses.map((one) => memberMark(group, one)))
+  return securityGroups.flatMap((group) => addresses.map((address) => memberMark(group, address)))
 }
 
 function publisherMarks({ host, publications }: Endpoint): readonly string[] {

@@ -44,7 +44,7 @@ export function releaseChains(draft: Draft, ids: readonly string[]): void {
 
 function releaseMirror(draft: Draft, mirror: Mirror | undefined, gone: Device): void {
   if (mirror === undefined) return
-  const conditions = mirror.conditions?.flatMap((one) => withoutDevice(one, gone) ?? [])
+  const conditions = mirror.conditions?.flatMap((condition) => withoutDevice(condition, gone) ?? [])
   const isAttached =
     isSame(mirror.device, gone) || isSame({ kind: 'port', id: mirror.toPort }, gone)
   // A mirror without conditions would copy everything.

@@ -93,7 +93,8 @@ export class DeniedLookups {
         if (!isAll && Math.abs(nowMs - lookup.firstMs) < limits.waitMs) continue
         waiting.delete(name)
         const peer = peers.find(
-          (one) => name === one.name || search.some((domain) => name === `${one.name}.${domain}`),
+          (peer) =>
+            name === peer.name || search.some((domain) => name === `${peer.name}.${domain}`),
         )
         if (peer !== undefined) {
           merge(due, { ...lookup, name: peer.name, peer })

@@ -196,13 +196,13 @@ function portAt(vip: Vip, { dst, dstPort }: { dst: string; dstPort: number }): n
 /** Returns the VIP that has balanced a request. Only a new connection's step names it. */
 function findVip(reader: Reader, { there, received }: RoundTrip, dst: string): Vip | undefined {
   const step = there.typedSteps.find(
-    (one) => one.code === 'balance-new' || one.code === 'balance-existing',
+    (step) => step.code === 'balance-new' || step.code === 'balance-existing',
   )
   if (step?.code !== 'balance-existing') return step && reader.get('vip', step.vip.id)
   const pool = reader.get('poolMember', step.member)?.pool
   const vips = reader
     .list('vip')
-    .filter((one) => one.pool === pool && one.protocol === protocolName(received?.protocol ?? 0))
+    .filter((vip) => vip.pool === pool && vip.protocol === protocolName(received?.protocol ?? 0))
   return vips.find(({ address }) => address === dst) ?? vips[0]
 }
 

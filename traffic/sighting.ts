@@ -167,7 +167,7 @@ export function isInternet(
 }
 
 function virtualSubnets(reader: Reader): readonly string[] {
-  return reader.list('network').flatMap((one) => subnetsOf(one).map(({ subnet }) => subnet))
+  return reader.list('network').flatMap((network) => subnetsOf(network).map(({ subnet }) => subnet))
 }
 
 function subnetsOf(network: Network | undefined) {

@@ -104,6 +104,9 @@ function writeEntry(draft: Draft, { kind, id, value }: LearnedEntry, host: strin
   }
   // The type checker cannot see that the kind and the value match.
   const entry = { kind, id, value } as Entry
-  if (referencesOf(entry).some((one) => draft.get(one.kind, one.id) === undefined)) return
+  if (
+    referencesOf(entry).some((reference) => draft.get(reference.kind, reference.id) === undefined)
+  )
+    return
   if (JSON.stringify(known) !== JSON.stringify(value)) draft.put(kind, value)
 }

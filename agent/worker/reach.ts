@@ -157,7 +157,9 @@ export class Reach {
   }
 
   #isAttached(entry: Entry): boolean {
-    return referencesOf(entry).some((one) => this.#has(one) && this.#belongsTo(entry, one))
+    return referencesOf(entry).some(
+      (reference) => this.#has(reference) && this.#belongsTo(entry, reference),
+    )
   }
 
   /** Returns whether a host that needs an object also needs one that refers to it. */

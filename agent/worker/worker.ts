@@ -128,7 +128,7 @@ function createMethods(
   reports: TrafficReports,
 ) {
   return {
-    dependence: (port: string) => forwarder.independence.dependenceOf(port),
+    dependence: (port: string) => forwarder.preparation.dependenceOf(port),
     status(): ForwarderStatus {
       const status = forwarder.status()
       files.state.retry(performance.now())
@@ -270,7 +270,7 @@ function work(
 
 /** Traffic whose flows are missing now would be dropped until the next agent runs. */
 function finishPreparation(forwarder: Forwarder, endMs: number): void {
-  forwarder.independence.hurry()
+  forwarder.preparation.hurry()
   while (forwarder.prepare())
     if (performance.now() > endMs) {
       writeSync(

@@ -40,7 +40,7 @@ const forms: Readonly<Record<string, RegExp>> = {
 
 /** Returns the command in CNI_COMMAND. @throws CniCommandError `invalidEnvironment` */
 export function readCommand({ CNI_COMMAND: text }: Environment): Command {
-  const command = commands.find((one) => one === text)
+  const command = commands.find((command) => command === text)
   if (command !== undefined) return command
   const what = text ? `is ${text.slice(0, 40)}` : 'is not set'
   const hint = `it must be one of ${commands.join(', ')}`

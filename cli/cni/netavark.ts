@@ -160,7 +160,7 @@ function configOf(network: Values): Values {
     if (isGiven) throw invalid(`${flag} is not supported on a midonet network; omit it`)
   const subnets = listOf(network.subnets)
   const ipv6 = subnets.filter(({ subnet }) => String(subnet).includes(':'))
-  const ipv4 = subnets.filter((one) => !ipv6.includes(one))
+  const ipv4 = subnets.filter((subnet) => !ipv6.includes(subnet))
   if (subnets.length === 0 || ipv4.length > 1 || ipv6.length > 1)
     throw invalid('the network needs one subnet per address family; pass --subnet once for each')
   if (flagOf(network.ipv6_enabled) && ipv6.length === 0)

@@ -100,7 +100,7 @@ export function findEndpoint(
   const isCalled = ({ id, address, address6, cni }: Endpoint) =>
     [names.get(id), address?.split('/')[0], address6?.split('/')[0]].includes(name) ||
     (name.length >= 12 && cni?.container.startsWith(name) === true)
-  const running = endpoints.filter((one) => one.interface !== undefined)
+  const running = endpoints.filter((endpoint) => endpoint.interface !== undefined)
   const called = running.filter(isCalled)
   const local = called.filter((one) => one.host === host)
   if (called[0] === undefined) {
@@ -115,7 +115,7 @@ export function findEndpoint(
     fail(
       `container ${name} is on host ${displayName(called[0].host, hosts)}; run the command there`,
     )
-  const networkOf = (one: Endpoint) => displayName(one.network, names)
+  const networkOf = (endpoint: Endpoint) => displayName(endpoint.network, names)
   const [found, other] = local.filter((one) => network === undefined || networkOf(one) === network)
   const choices = local.map(networkOf).sort().join(', ')
   if (found === undefined)

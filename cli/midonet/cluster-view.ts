@@ -13,13 +13,13 @@ export function formatCluster({ mode, cluster }: ClusterStatus): string {
   if (cluster === undefined)
     return 'This host is not in a cluster. Run midonet cluster init, or midonet cluster join TOKEN.'
   const { hosts, joining = [], unchecked = [], lastSnapshot } = cluster
-  const rows = hosts.map((one) => [
-    `${one.name}${one.isLocal ? ' (this host)' : ''}`,
-    one.address ?? '-',
-    one.isLeader ? 'leader' : one.role,
-    one.agent,
-    tunnelOf(one),
-    etcdOf(one),
+  const rows = hosts.map((host) => [
+    `${host.name}${host.isLocal ? ' (this host)' : ''}`,
+    host.address ?? '-',
+    host.isLeader ? 'leader' : host.role,
+    host.agent,
+    tunnelOf(host),
+    etcdOf(host),
   ])
   return joinLines([
     summaryOf(cluster),

@@ -72,7 +72,7 @@ export async function complete(
   let parent = ''
   for (const word of words.slice(0, -1)) {
     const next = command.commands.find(
-      (one) => one.name() === word || one.aliases?.().includes(word),
+      (command) => command.name() === word || command.aliases?.().includes(word),
     )
     if (next !== undefined) [parent, command] = [command.name(), next]
   }
@@ -85,14 +85,14 @@ export async function complete(
       (await valuesOfOption(client, before)) ??
       (option?.required === true ? [] : await valuesOfArgument(client, parent, command.name())))
   const candidates = values ?? [
-    ...command.commands.map((one) => one.name()),
+    ...command.commands.map((command) => command.name()),
     // `dpctl` and `completion` list the values of their first argument in its description.
     ...(before === command.name() ? choicesOf(command) : []),
     ...command.options.flatMap(({ long, hidden }) => (hidden ? [] : (long ?? []))),
   ]
   return candidates
-    .filter((one) => escapeControls(one) === one)
-    .filter((one) => one.startsWith(last) && (isOption || !one.startsWith('-')))
+    .filter((candidate) => escapeControls(candidate) === candidate)
+    .filter((candidate) => candidate.startsWith(last) && (isOption || !candidate.startsWith('-')))
     .sort()
 }
 

@@ -124,7 +124,7 @@ export function formatFlows(
           )
         : table(
             ['UTC', 'FROM', 'TO', 'PORT', 'VERDICT'],
-            flows.toReversed().map((one) => briefCellsOf(one, width)),
+            flows.toReversed().map((flow) => briefCellsOf(flow, width)),
           )
   return [...lines, ...new Set(gaps.map(gapText))].join('\n')
 }

@@ -54,16 +54,18 @@ export function describeCommands(program: Command) {
   const shared = new Map<string, Term>()
   const visit = (command: Command, words: readonly string[], group: string): CommandEntry[] => {
     if (command.commands.length > 0)
-      return command.commands.flatMap((one) =>
-        visit(one, [...words, one.name()], group || one.helpGroup()),
+      return command.commands.flatMap((command) =>
+        visit(command, [...words, command.name()], group || command.helpGroup()),
       )
     const options = command.options.filter(({ hidden }) => !hidden)
     const isShared = ({ long }: Option) => sharedFlags.includes(long ?? '')
     for (const option of options.filter(isShared)) shared.set(option.flags, termOf(option))
     const usage = [...words, command.usage().replace('[options]', '').trim()].join(' ').trim()
     const terms = [
-      ...command.registeredArguments.map((one): Term => [one.name(), one.description]),
-      ...options.filter((one) => !isShared(one)).map(termOf),
+      ...command.registeredArguments.map(
+        (argument): Term => [argument.name(), argument.description],
+      ),
+      ...options.filter((option) => !isShared(option)).map(termOf),
     ]
     return [{ group: group.replace(/:$/, ''), usage, description: command.description(), terms }]
   }

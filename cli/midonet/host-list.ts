@@ -32,7 +32,8 @@ export function hostRows({ hosts, zones, members, bindings, alive }: HostObjects
       id,
       name,
       isAlive: alive.has(id),
-      ports: bindings.filter((one) => one.host === id && !isOfServicePort(one.id)).length,
+      ports: bindings.filter((binding) => binding.host === id && !isOfServicePort(binding.id))
+        .length,
       zones: members
         .filter(({ host }) => host === id)
         .map(({ zone, address }) => `${zoneName.get(zone) ?? zone} ${address}`)

@@ -79,11 +79,11 @@ async function select(
 ) {
   const known = all.map(({ name }) => name)
   const selected = new Set(names)
-  for (const name of names.filter((one) => !known.includes(one))) {
+  for (const name of names.filter((name) => !known.includes(name))) {
     const { containers, note, unknown } = await resolveName(client, name)
     printNote(note)
-    for (const one of containers) selected.add(one)
-    if (containers.some((one) => known.includes(one))) continue
+    for (const container of containers) selected.add(container)
+    if (containers.some((container) => known.includes(container))) continue
     const where = isAll ? '' : ' on this host'
     throw new CommandError(
       unknown ??

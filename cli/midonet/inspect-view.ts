@@ -115,26 +115,26 @@ function containerSections(container: ContainerDetails): readonly Lines[] {
     all.length === 0 ? 'not filtered' : policyLines(all)
   return [
     [`${isInterface ? 'Interface' : 'Container'} ${name} on host ${host}`],
-    ...endpoints.map((one) =>
+    ...endpoints.map((endpoint) =>
       section(
-        `Network ${one.network}`,
+        `Network ${endpoint.network}`,
         fields({
-          State: one.isUp ? undefined : 'down; the port forwards nothing',
-          Addresses: listed(one.addresses),
-          'Allowed sources': one.allowedAddresses,
-          'MAC address': one.mac,
-          'Host interface': one.interface,
-          'Published ports': one.published.length === 0 ? 'none' : one.published,
-          'Bandwidth limit': bandwidthText(one.bandwidth),
-          'Security groups': listed(one.groups),
-          'Network policy': listsText(one.lists) || undefined,
-          Inbound: rules(one.policy.inbound),
-          Outbound: rules(one.policy.outbound),
-          'Network rules': policyLines(one.policy.network),
+          State: endpoint.isUp ? undefined : 'down; the port forwards nothing',
+          Addresses: listed(endpoint.addresses),
+          'Allowed sources': endpoint.allowedAddresses,
+          'MAC address': endpoint.mac,
+          'Host interface': endpoint.interface,
+          'Published ports': endpoint.published.length === 0 ? 'none' : endpoint.published,
+          'Bandwidth limit': bandwidthText(endpoint.bandwidth),
+          'Security groups': listed(endpoint.groups),
+          'Network policy': listsText(endpoint.lists) || undefined,
+          Inbound: rules(endpoint.policy.inbound),
+          Outbound: rules(endpoint.policy.outbound),
+          'Network rules': policyLines(endpoint.policy.network),
           'Needs the agent':
-            one.needsAgent?.length === 0
+            endpoint.needsAgent?.length === 0
               ? 'for no ordinary traffic'
-              : one.needsAgent?.map(({ traffic }) => `for ${traffic}`),
+              : endpoint.needsAgent?.map(({ traffic }) => `for ${traffic}`),
         }),
       ),
     ),
@@ -144,7 +144,7 @@ function containerSections(container: ContainerDetails): readonly Lines[] {
           'Load balancers',
           table(
             ['BALANCER', 'POOL', 'VIP', 'STATE'],
-            pools.map((one) => [one.balancer ?? '-', one.name, listed(one.vips), one.state]),
+            pools.map((pool) => [pool.balancer ?? '-', pool.name, listed(pool.vips), pool.state]),
           ),
         ),
   ]
@@ -238,13 +238,13 @@ function connectionSection(recent: RecentConnections, nowMs: number, isBrief: bo
   const { connections, moreConnections, incompleteHosts } = recent
   const nameOf = ({ type, name }: Peer, address: string) =>
     type === 'balancer' ? `${name} (${address})` : type === 'host' ? `host ${name}` : name
-  const rows = connections.map((one) => [
-    `${duration(Math.max(0, nowMs - Date.parse(one.last)) / 1000)} ago`,
-    nameOf(one.client, one.src),
-    destinationText({ ...one, to: nameOf(one.server, one.dst) }),
-    `${serviceText(one)}${one.port > 0 && one.dst.includes(':') ? ' (IPv6)' : ''}`,
-    String(one.packets),
-    decisionText(isBrief ? { verdict: one.verdict, cause: one.cause } : one),
+  const rows = connections.map((connection) => [
+    `${duration(Math.max(0, nowMs - Date.parse(connection.last)) / 1000)} ago`,
+    nameOf(connection.client, connection.src),
+    destinationText({ ...connection, to: nameOf(connection.server, connection.dst) }),
+    `${serviceText(connection)}${connection.port > 0 && connection.dst.includes(':') ? ' (IPv6)' : ''}`,
+    String(connection.packets),
+    decisionText(isBrief ? { verdict: connection.verdict, cause: connection.cause } : connection),
   ])
   const head = ['LAST', 'FROM', 'TO', 'PORT', 'PACKETS', 'VERDICT']
   return section('Recent connections', [

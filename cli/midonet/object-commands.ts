@@ -22,11 +22,11 @@ function format(
   if (type === 'network')
     return table(
       ['NETWORK', 'SUBNETS', 'EGRESS', 'CONTAINERS'],
-      networks.map((one) => [
-        one.name,
-        listed(one.subnets),
-        listed(one.egress),
-        String(one.containers),
+      networks.map((network) => [
+        network.name,
+        listed(network.subnets),
+        listed(network.egress),
+        String(network.containers),
       ]),
     )
   return table(
@@ -34,7 +34,7 @@ function format(
     groups.map(({ name, inbound, outbound, members }) => [
       name,
       String(inbound.rules.length + (outbound?.rules.length ?? 0)),
-      listed(members.map((one) => one.name)),
+      listed(members.map((member) => member.name)),
     ]),
   )
 }
@@ -70,10 +70,10 @@ export function addGroupCommands(program: Command): void {
 }
 
 async function removeGroup(client: Client, name: string): Promise<void> {
-  const found = (await readObjects(client)).groups.find((one) => one.name === name)
+  const found = (await readObjects(client)).groups.find((group) => group.name === name)
   if (found === undefined)
     throw new CommandError(`no security group is named ${name}; midonet group ls lists them`)
-  const members = found.members.slice(0, 10).map((one) => one.name)
+  const members = found.members.slice(0, 10).map((member) => member.name)
   if (members.length > 0)
     throw new CommandError(`security group ${name} has members; first stop ${members.join(', ')}`)
   const chains = [found.inbound, found.outbound].flatMap((one) => one?.id ?? [])

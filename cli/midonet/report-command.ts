@@ -18,7 +18,7 @@ interface ReportOptions extends AgentOptions {
 
 /** Adds the command to the `policy` command of `program`. */
 export function addReportCommand(program: Command): void {
-  const policy = program.commands.find((one) => one.name() === 'policy')
+  const policy = program.commands.find((command) => command.name() === 'policy')
   assert(policy, 'the policy command was added')
   agentCommand('report', policy)
     .description('List what the latest run of a container reached and was denied')

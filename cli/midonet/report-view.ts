@@ -52,7 +52,7 @@ export function formatAllowOptions(report: RunReport): readonly string[] {
   return [
     ...remarks,
     'to allow what the job used:',
-    ...options.map((one, at) => (at < last ? `${one} \\` : one)),
+    ...options.map((option, at) => (at < last ? `${option} \\` : option)),
   ]
 }
 
@@ -113,7 +113,7 @@ function remarkOf({ verdict, destination, serverName, entries }: ReportLine): st
   if (verdict === 'denied' && serverName !== undefined)
     return serverName === 'seen' ? ' (TLS server name)' : ' (no TLS server name)'
   const others =
-    serverName === 'seen' ? [] : entries.filter((one) => peerOf(one) !== peerOf(destination))
+    serverName === 'seen' ? [] : entries.filter((entry) => peerOf(entry) !== peerOf(destination))
   const isNamed = others.length > 0 && entries.includes(destination)
   return isNamed ? ` (same address as ${others.map(peerOf).join(', ')})` : ''
 }

@@ -39,7 +39,7 @@ export function formatBrief(
   const cutLines = (lines: readonly string[], most: number, what: string) =>
     isShort ? shorten(lines, most, what) : lines
   const { host, datapath, store, repairs, problems } = status
-  const endpoints = status.endpoints.filter((one) => isAll || one.host === host.name)
+  const endpoints = status.endpoints.filter((endpoint) => isAll || endpoint.host === host.name)
   if (isShort)
     endpoints.sort((a, b) =>
       (a.container ?? '').localeCompare(b.container ?? '', 'en', { numeric: true }),
@@ -103,7 +103,10 @@ function networksHere(
     .filter((network) => network.host === undefined || network.host === host.id)
     .map((network) => {
       const name = network.name ?? network.id.slice(0, 12)
-      return { ...network, endpoints: endpoints.filter((one) => one.network === name).length }
+      return {
+        ...network,
+        endpoints: endpoints.filter((endpoint) => endpoint.network === name).length,
+      }
     })
 }
 
@@ -128,7 +131,7 @@ function tableOf(
     // Scripts read the columns of a pipe.
     ['POLICY', ({ policy = '' }) => (isShort ? policy : '')],
   ]
-  const filled = columns.filter(([, cell]) => endpoints.some((one) => cell(one) !== ''))
+  const filled = columns.filter(([, cell]) => endpoints.some((endpoint) => cell(endpoint) !== ''))
   return table(
     filled.map(([name]) => name),
     endpoints.map((endpoint) => filled.map(([, cell]) => cell(endpoint) || '-')),

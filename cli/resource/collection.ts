@@ -150,7 +150,11 @@ export async function findNamed(
   name: string,
 ): Promise<Item | undefined> {
   const { kind, isView, attributes } = collection
-  if (kind === undefined || isView === true || !attributes.some((one) => one.name === 'name'))
+  if (
+    kind === undefined ||
+    isView === true ||
+    !attributes.some((attribute) => attribute.name === 'name')
+  )
     return undefined
   const [found, other] = (await client.list(kind, { name })).filter(
     (item) =>
@@ -164,7 +168,10 @@ export async function findNamed(
 /** Returns a read-only version of a collection, for objects that the agents manage. */
 export function readOnly(collection: Collection): Collection {
   const { create: _, set: __, remove: ___, ...rest } = collection
-  return { ...rest, attributes: rest.attributes.map((one) => ({ ...one, readOnly: true })) }
+  return {
+    ...rest,
+    attributes: rest.attributes.map((attribute) => ({ ...attribute, readOnly: true })),
+  }
 }
 
 /** Merges nested objects and replaces other values. Nulls are preserved, so the result can be a merge patch. */

@@ -87,9 +87,9 @@ export async function splitBackReferences(
   }
   const wanted = take(own, balancer.name)
   if (wanted !== undefined) {
-    for (const one of await client.list('loadBalancer', { router: id }))
-      if (!wanted.includes(one.id))
-        others.push({ op: 'patch', kind: 'loadBalancer', id: one.id, value: { router: null } })
+    for (const balancer of await client.list('loadBalancer', { router: id }))
+      if (!wanted.includes(balancer.id))
+        others.push({ op: 'patch', kind: 'loadBalancer', id: balancer.id, value: { router: null } })
     for (const one of wanted)
       others.push({ op: 'patch', kind: 'loadBalancer', id: one, value: { router: id } })
   }

@@ -93,7 +93,7 @@ function range(first: unknown, last: unknown): string {
 
 /** Builds the rule's action from its current action and the given attributes. */
 function combineAction(item: Item | undefined, values: Values): Readonly<Record<string, unknown>> {
-  const typed = actionFields.filter((one) => values.has(one.name))
+  const typed = actionFields.filter((field) => values.has(field.name))
   if (typed.length === 0) {
     if (item !== undefined) return {}
     throw new CliError('SYNTAX', `Missing arguments, incomplete command (type ${types.join('|')})`)
@@ -101,7 +101,7 @@ function combineAction(item: Item | undefined, values: Values): Readonly<Record<
   const word = (attribute: string) => {
     const value = values.get(attribute)
     if (value !== undefined) return value.text
-    return item && actionFields.find((one) => one.name === attribute)?.read(item)
+    return item && actionFields.find((field) => field.name === attribute)?.read(item)
   }
   const type = word('type')
   // Ignoring `from` would create a rule that translates more than the user intended.

@@ -83,7 +83,7 @@ async function withAddress(
       `address ${address} is not an IP address; use container ${address}`,
     )
   if (name === undefined) return values
-  const named = (await containersOf(client, pool)).filter((one) => one.name === name)
+  const named = (await containersOf(client, pool)).filter((container) => container.name === name)
   if (address !== undefined) {
     if (named.some((one) => one.address === address)) return values
     throw syntaxError(

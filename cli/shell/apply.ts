@@ -164,7 +164,8 @@ async function submit(
     const line = client.lineOf(id)
     // The id of a new object differs in each run and means nothing to the user.
     const isNew =
-      line !== undefined && operations.some((one) => one.id === id && one.op === 'create')
+      line !== undefined &&
+      operations.some((operation) => operation.id === id && operation.op === 'create')
     const message = isNew ? error.message.replace(` ${id}:`, ':') : error.message
     throw new CliError(error.code, `${locationOf(file, line)}${message}`, { cause: error })
   }

@@ -243,7 +243,7 @@ function isVerb(word: string): boolean {
 /** Resolves a verb or a verb prefix. The first matching verb wins. */
 function verbOf(word: string): Verb | undefined {
   if (isVerb(word)) return verbs[word]
-  const full = word === '' ? undefined : verbWords.find((one) => one.startsWith(word))
+  const full = word === '' ? undefined : verbWords.find((candidate) => candidate.startsWith(word))
   return full === undefined ? undefined : verbs[full]
 }
 

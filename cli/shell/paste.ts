@@ -32,7 +32,7 @@ function typedInShell(words: readonly string[]): readonly string[] | undefined {
       if (commands.length === 0) commands.push([])
       commands.at(-1)?.push(word)
     }
-  return commands.map((one) => one.join(' '))
+  return commands.map((command) => command.join(' '))
 }
 
 /** Splits words into commands at trailing semicolons. A semicolon at the end of a password is literal. */

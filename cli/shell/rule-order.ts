@@ -30,7 +30,7 @@ export class RuleOrder {
     }))
     this.#reach = reach
     this.#end = this.#lines.findIndex(
-      (one) => verdicts.has(one.action) && isEverything(one.packets),
+      (line) => verdicts.has(line.action) && isEverything(line.packets),
     )
   }
 

@@ -140,10 +140,10 @@ export class ShellSession {
     if (this.#settings.aliases && collection.parentOf !== undefined && isNamedAbove)
       for (const { id } of items) await this.aliases.of(collection.name, id)
     items.sort((a, b) => this.#order(collection, a, b))
-    if (this.#settings.json) return [JSON.stringify(items.map((one) => plain(collection, one)))]
+    if (this.#settings.json) return [JSON.stringify(items.map((item) => plain(collection, item)))]
     const lines: string[] = []
     const printer = this.#printer()
-    for (const one of items) lines.push(await printer.line(collection, one))
+    for (const item of items) lines.push(await printer.line(collection, item))
     return lines
   }
 

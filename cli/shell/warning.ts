@@ -62,7 +62,8 @@ export async function containerWarnings(
   const isPort = collection.name === 'port'
   const ports = given.flatMap(([name, { text = '' }]) => {
     if (isPort) return [{ id: item.id, setting: name }]
-    const { refers, refersToOneOf } = collection.attributes.find((one) => one.name === name) ?? {}
+    const { refers, refersToOneOf } =
+      collection.attributes.find((attribute) => attribute.name === name) ?? {}
     if (refersToOneOf !== undefined && text.startsWith('port:'))
       return [{ id: text.slice('port:'.length), setting: collection.name }]
     return refers === 'port' ? text.split(',').map((id) => ({ id, setting: collection.name })) : []

@@ -91,7 +91,7 @@ export class Admissions {
     await amendRoster(this.#member, (draft) => {
       const record = draft.records.host.find((one) => one.id === id)
       if (record?.state !== 'joining' || record.serial !== serial) return
-      countUse(draft, draft.ledger.hosts.find((one) => one.serial === serial)?.token, -1)
+      countUse(draft, draft.ledger.hosts.find((host) => host.serial === serial)?.token, -1)
       revokeHost(draft, id)
     })
   }
@@ -100,7 +100,7 @@ export class Admissions {
   async enroll({ id, serial, noVote }: Identity): Promise<void> {
     await amendRoster(this.#member, (draft) => {
       const { hosts } = draft.ledger
-      if (draft.isRevoked(serial) || hosts.some((one) => one.serial === serial)) return
+      if (draft.isRevoked(serial) || hosts.some((host) => host.serial === serial)) return
       draft.ledger = { ...draft.ledger, hosts: [...hosts, { id, serial, noVote, hadKey: !noVote }] }
     })
   }
@@ -122,7 +122,7 @@ export class Admissions {
 }
 
 function findToken(tokens: readonly KnownToken[], { token: { id, secret } }: Request): KnownToken {
-  const known = tokens.find((one) => one.id === id)
+  const known = tokens.find((token) => token.id === id)
   const expected = Buffer.from(known?.digest ?? '')
   const given = Buffer.from(digestOf(secret))
   const isValid = expected.length === given.length && timingSafeEqual(expected, given)
@@ -159,7 +159,7 @@ function enter(draft: RosterDraft, request: Request, token: KnownToken): void {
   const { host: id, name, address, publicKey } = request
   const { noVote, uses = Infinity, used = 0 } = token
   const serial = serialOf(publicKey)
-  const earlier = draft.ledger.hosts.filter((one) => one.id === id)
+  const earlier = draft.ledger.hosts.filter((host) => host.id === id)
   const isRepeated = earlier.some((one) => one.token === token.id)
   if (!isRepeated && used >= uses)
     refuse('the token has admitted all its hosts; get a new one with midonet cluster token')
@@ -172,7 +172,7 @@ function enter(draft: RosterDraft, request: Request, token: KnownToken): void {
     )
   if (!isRepeated) countUse(draft, token.id, 1)
   for (const one of earlier) if (one.serial !== serial) draft.revoke(one.serial)
-  const others = draft.ledger.hosts.filter((one) => one.id !== id)
+  const others = draft.ledger.hosts.filter((host) => host.id !== id)
   const hadKey = earlier.some((one) => one.hadKey) || undefined
   const holder = { id, serial, noVote, token: token.id, hadKey }
   draft.ledger = { ...draft.ledger, hosts: [...others, holder] }
@@ -181,9 +181,9 @@ function enter(draft: RosterDraft, request: Request, token: KnownToken): void {
 
 /** A token of release 0.1.0 stays without a count, which marks it as one that any host may have used. */
 function countUse(draft: RosterDraft, id: string | undefined, change: number): void {
-  draft.tokens = draft.tokens.map((one) =>
-    one.id === id && one.used !== undefined
-      ? { ...one, used: Math.max(one.used + change, 0) }
-      : one,
+  draft.tokens = draft.tokens.map((token) =>
+    token.id === id && token.used !== undefined
+      ? { ...token, used: Math.max(token.used + change, 0) }
+      : token,
   )
 }

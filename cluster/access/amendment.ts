@@ -104,7 +104,7 @@ export function revokeHost(draft: RosterDraft, host: string): void {
 
 function endTokens(draft: RosterDraft, ends: (token: KnownToken) => boolean) {
   const ended = draft.tokens.filter(ends)
-  draft.tokens = draft.tokens.filter((one) => !ends(one))
+  draft.tokens = draft.tokens.filter((token) => !ends(token))
   return ended
 }
 

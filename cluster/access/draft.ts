@@ -94,7 +94,7 @@ export class RosterDraft {
 
   /** Revokes the certificates of a key for good. */
   revoke(serial: string): void {
-    const hosts = this.ledger.hosts.filter((one) => one.serial !== serial)
+    const hosts = this.ledger.hosts.filter((host) => host.serial !== serial)
     this.ledger = { ...this.ledger, hosts }
     if (!this.#revoked.has(serial)) this.#operations.push(registry.revoke(serial))
     this.#revoked.add(serial)
@@ -178,7 +178,7 @@ export async function amendRoster<T>(
   if (roster !== membership.roster)
     await Promise.all(
       roster.members
-        .filter((one) => one.host !== host.hostId && one.isVoter && !one.isDown)
+        .filter((member) => member.host !== host.hostId && member.isVoter && !member.isDown)
         .map(({ address }) => orNothing(callHost(address, 'roster', { roster }, trustOf(member)))),
     )
   return result

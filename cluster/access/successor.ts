@@ -47,7 +47,9 @@ export class Successor {
   offer(succession: Succession | undefined, via: string): boolean {
     if (succession === undefined || !isAuthentic(succession)) return false
     const serial = serialOf(succession.signer)
-    const holder = this.#member.membership.roster.ledger?.hosts.find((one) => one.serial === serial)
+    const holder = this.#member.membership.roster.ledger?.hosts.find(
+      (host) => host.serial === serial,
+    )
     if (holder === undefined || holder.noVote === true) return false
     const { roster } = this.#member.membership
     const isOfVoter = (id: string) => isVoterIn(roster, id)

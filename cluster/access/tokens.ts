@@ -22,8 +22,8 @@ export async function manageTokens(
     )
     const nameOf = (id: string) => records.host.find((one) => one.id === id)?.name ?? id
     const usersOf = ({ id }: KnownToken) =>
-      ledger.hosts.flatMap((one) => (one.token === id ? nameOf(one.id) : [])).sort()
-    return { tokens: tokens.map((one) => describe(one, usersOf(one))) }
+      ledger.hosts.flatMap((host) => (host.token === id ? nameOf(host.id) : [])).sort()
+    return { tokens: tokens.map((token) => describe(token, usersOf(token))) }
   }
   if (request.operation === 'revoke') {
     const id = request.id.length > 6 ? parseToken(request.id).id : request.id

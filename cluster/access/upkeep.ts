@@ -20,9 +20,11 @@ export function refreshRoster(draft: RosterDraft, members: Roster['members']): v
   const voters = { ...draft.base, members }
   const hosts = ledger.hosts
     .filter(({ serial }) => !draft.isRevoked(serial))
-    .map((one) => (isVoterIn(voters, one.id) ? { ...one, hadKey: true } : one))
+    .map((host) => (isVoterIn(voters, host.id) ? { ...host, hadKey: true } : host))
   // A token of release 0.1.0, or from before the ledger, has no count of its uses.
-  const tokens = draft.tokens.map((one) => (draft.hasLedger ? one : { ...one, used: undefined }))
+  const tokens = draft.tokens.map((token) =>
+    draft.hasLedger ? token : { ...token, used: undefined },
+  )
   const begins =
     !draft.hasLedger && records.unreadable.length === 0 && earlierHosts(records).length === 0
   draft.ledger = { ...ledger, hosts, tokens: [...(begins ? tokens : draft.tokens)] }
@@ -40,7 +42,7 @@ export async function pruneHost(draft: RosterDraft, store: Store): Promise<boole
     if (record === undefined || isRemoved(id)) return isRemoved(id)
     const isAbandoned = record.state === 'joining' && Date.now() - record.sinceMs > joiningMs
     // A host whose earlier key is revoked may have joined again.
-    const hasKey = ledger.hosts.some((one) => one.id === id)
+    const hasKey = ledger.hosts.some((host) => host.id === id)
     return isAbandoned || (draft.isRevoked(record.serial) && !hasKey)
   }
   const gone = [...records.host, ...ledger.hosts].map(({ id }) => id).find(isGone)

@@ -196,7 +196,7 @@ export class Device {
   #setAddress(address: string): boolean {
     const links = this.#links
     const found = this.#addresses()
-    const hasRoute = links.routes().some((one) => one.interface === name)
+    const hasRoute = links.routes().some((route) => route.interface === name)
     if (hasRoute && found.join() === address) return true
     // The kernel adds the route of the subnet together with the address.
     for (const other of found) links.removeAddress(name, other)
@@ -205,7 +205,9 @@ export class Device {
   }
 
   #addresses(): readonly string[] {
-    return this.#links.addresses().flatMap((one) => (one.interface === name ? one.cidr : []))
+    return this.#links
+      .addresses()
+      .flatMap((address) => (address.interface === name ? address.cidr : []))
   }
 }
 

@@ -295,7 +295,7 @@ export class Encryption {
     const own = store.get('hostKey', hostId)
     const current = this.#device.address
     // A restored record may have an earlier address. The pass is about to replace it if the current one is free.
-    const isFree = store.list('hostKey').every((one) => one.address !== current)
+    const isFree = store.list('hostKey').every((key) => key.address !== current)
     const isKept = own && current && isFree && subnetOf(own.address) === subnetOf(current)
     const address = isKept ? current : (own?.address ?? current)
     if (address === undefined) return

@@ -36,7 +36,7 @@ export function describePeers(
     const peer = byKey.get(key?.publicKey ?? '')
     // The zone with the lowest id carries the traffic.
     const [zone] = zonesOf(id)
-      .filter((one) => own.includes(one))
+      .filter((zone) => own.includes(zone))
       .sort()
     const isClear = zone !== undefined && zone !== encryptedZone
     const isUp = zone === encryptedZone && hasSession(peer, nowS)

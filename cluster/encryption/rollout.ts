@@ -97,7 +97,7 @@ export class Rollout {
       if (id === host.hostId) return readinessOf(host, store)
       if (store.get('hostAlive', id) === undefined) return 'down'
       if (!current.has(id)) return 'old'
-      const address = records.find((one) => one.id === id)?.address
+      const address = records.find((record) => record.id === id)?.address
       if (address === undefined) return { unreachable: 'its address is unknown' }
       try {
         const answer = await callHost(address, 'encryption', {}, trust)
@@ -109,7 +109,7 @@ export class Rollout {
     }
     const hosts = store.list('host').filter(({ id }) => isAdmitted(store, id))
     return new Map(
-      await mapConcurrently(hosts, limits.calls, async (one) => [one, await ask(one)] as const),
+      await mapConcurrently(hosts, limits.calls, async (host) => [host, await ask(host)] as const),
     )
   }
 

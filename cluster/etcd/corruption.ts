@@ -23,8 +23,12 @@ export function blamesData(failure: string): boolean {
 /** Returns the problem of a member whose own data is unusable. */
 export function damagedMember(member: SupervisedMember, reason: string): Problem {
   const { host, membership, snapshots } = member
-  const others = membership.roster.members.filter((one) => one.isVoter && one.host !== host.hostId)
-  const isVoter = membership.roster.members.some((one) => one.isVoter && one.host === host.hostId)
+  const others = membership.roster.members.filter(
+    (member) => member.isVoter && member.host !== host.hostId,
+  )
+  const isVoter = membership.roster.members.some(
+    (member) => member.isVoter && member.host === host.hostId,
+  )
   // The only voter, or one of two, cannot be removed while it is down.
   return isVoter && others.length < 2
     ? { code: 'cluster-data-lost', reason, snapshot: snapshots.last?.path }

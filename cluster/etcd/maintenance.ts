@@ -54,7 +54,7 @@ export async function maintainMembers(
 ): Promise<void> {
   const leader = voters.find(({ status }) => status.id === status.leader)
   if (leader === undefined) return
-  const followers = voters.filter((one) => one !== leader)
+  const followers = voters.filter((voter) => voter !== leader)
   const full = await leader.admin.alarmed('full')
   if (full.length > 0) {
     // The revision is already compacted if an earlier attempt failed later.

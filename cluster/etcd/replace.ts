@@ -29,7 +29,7 @@ export async function replaceVoter(
   const found = store && findHost(store, 'host', text)
   if (found === undefined) refuse(`no host is named ${text}; see midonet cluster status`)
   const name = nameOf(member, found.id)
-  const seat = members.find((one) => one.host === found.id)
+  const seat = members.find((member) => member.host === found.id)
   if (seat === undefined)
     refuse(`${name} is not a voter, so it has no data to replace; see midonet cluster status`)
   const admins = new EtcdAdmins(tlsFilesOf(host.files))
@@ -40,7 +40,7 @@ export async function replaceVoter(
     admins.close()
   }
   report(`removed the etcd of ${name} from the cluster; waiting for its successor`)
-  const kept = members.filter((one) => one !== seat && one.isVoter).map(({ id }) => id)
+  const kept = members.filter((member) => member !== seat && member.isVoter).map(({ id }) => id)
   const successor = await poll(host, limits.successor, () =>
     member.membership.roster.members.find(
       ({ id, isVoter }) => isVoter && id !== seat.id && !kept.includes(id),
@@ -79,6 +79,6 @@ async function removeSeat(
         `midonet cluster status names, or return to a backup with ${restore}`,
     )
   await handOverLeadership(survey, id)
-  if ((await first.admin.members()).some((one) => one.id === id)) await first.admin.remove(id)
+  if ((await first.admin.members()).some((member) => member.id === id)) await first.admin.remove(id)
   await first.admin.disarm('corrupt')
 }

@@ -99,7 +99,7 @@ export class EtcdSupervisor {
 
   get #seat(): RosterMember | undefined {
     const { host, membership } = this.#member
-    return membership.roster.members.find((one) => one.host === host.hostId)
+    return membership.roster.members.find((member) => member.host === host.hostId)
   }
 
   #forget(data: string | undefined): void {

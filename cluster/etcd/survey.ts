@@ -22,7 +22,7 @@ export interface Survey {
 /** Returns the word by which a command names a host. */
 export function nameOf({ store }: MemberView, host: string): string {
   const name = store?.get('host', host)?.name ?? ''
-  const isUnique = store?.list('host').filter((one) => one.name === name).length === 1
+  const isUnique = store?.list('host').filter((host) => host.name === name).length === 1
   return isUnique && /^\w[\w.-]*$/.test(name) ? name : host
 }
 
@@ -41,12 +41,12 @@ export async function surveyVoters(member: MemberView, admins: EtcdAdmins): Prom
   const voters =
     listed?.filter(({ isLearner }) => !isLearner) ?? seats.filter(({ isVoter }) => isVoter)
   return {
-    working: working.filter(({ id }) => voters.some((one) => one.id === id)),
+    working: working.filter(({ id }) => voters.some((voter) => voter.id === id)),
     down: voters
       .filter(({ id }) => !working.some((one) => one.id === id))
       .map(({ id }) => ({
         id,
-        name: nameOf(member, seats.find((one) => one.id === id)?.host ?? id),
+        name: nameOf(member, seats.find((seat) => seat.id === id)?.host ?? id),
       })),
   }
 }

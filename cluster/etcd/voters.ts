@@ -59,7 +59,7 @@ export function nextStep({ seats, hosts, wanted, spares, patience }: Situation):
   const going = ordered.find((one) => one.mustGo && (hasMargin || !isUp(one)))
   if (going !== undefined && !going.isLeader) return { kind: 'remove', id: going.id }
   if (going !== undefined) {
-    const successor = seats.find((one) => !one.mustGo && isUp(one))
+    const successor = seats.find((seat) => !seat.mustGo && isUp(seat))
     return successor === undefined ? add : { kind: 'lead', id: successor.id }
   }
   const target = targetOf(hosts, wanted)

@@ -33,9 +33,10 @@ export function hostCommands(store: Store, hostId: string, member?: MemberView):
         )
       if (member === undefined) return removeHost(store, host.id, { force })
       const { members, ledger } = member.membership.roster
-      const isSeated = members.some((one) => one.host === host.id)
+      const isSeated = members.some((member) => member.host === host.id)
       const hadKey =
-        isSeated || (ledger?.hosts.some((one) => one.id === host.id && one.hadKey) ?? true)
+        isSeated ||
+        (ledger?.hosts.some((candidate) => candidate.id === host.id && candidate.hadKey) ?? true)
       const { requestAmendment } = await import('../access/amendment.js')
       let tokens: readonly string[] = []
       const expel = async () => {

@@ -118,7 +118,7 @@ const stages: readonly ((reader: Reader, host: string) => readonly Step[])[] = [
     reader
       .list('address')
       // Swarm's leader requests addresses for the tasks of all hosts.
-      .filter((one) => one.host === host && !one.pool.startsWith(globalSpace))
+      .filter((address) => address.host === host && !address.pool.startsWith(globalSpace))
       .map(({ pool, address }) => ({
         kind: 'address',
         run: (draft) => dropAddress(draft, pool, address, host),

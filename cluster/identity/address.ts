@@ -121,7 +121,7 @@ export async function reconnect(member: Member, report: Report): Promise<void> {
         `run midonet cluster address --peer ${own} on each of them`,
     )
   const isMoved = ({ id, address }: Standing) =>
-    roster.members.some((one) => one.host === id && one.address !== address)
+    roster.members.some((member) => member.host === id && member.address !== address)
   if (!voters.some(isMoved))
     refuse(
       'the voters answer at their known addresses, but have no quorum; run midonet status on each, ' +

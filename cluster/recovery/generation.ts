@@ -78,7 +78,7 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
     const { client } = admins.at(loopback)
     if (backup !== undefined) await importToEtcd(client, backup.topology)
     const records = await readRecords(client)
-    const others = (backup?.hosts ?? records.host).filter((one) => one.id !== hostId)
+    const others = (backup?.hosts ?? records.host).filter((host) => host.id !== hostId)
     const known = [...(previous?.members ?? []), ...others].map((one) => one.address)
     const contacts = [...new Set([...(place.peers ?? []), ...known, ...(previous?.contacts ?? [])])]
     const ledger = nextLedger(host, origin, { generation, others, revoked })
@@ -134,15 +134,15 @@ function nextLedger(
   // The founder has used no token.
   const own = {
     token: '',
-    ...base.hosts.find((one) => one.serial === serial),
+    ...base.hosts.find((host) => host.serial === serial),
     id,
     serial,
     noVote: false,
     hadKey: true,
   }
   const hosts = base.hosts
-    .filter((one) => one.serial !== serial && !revoked.includes(one.serial))
-    .map((one) => (replaced === undefined ? one : { ...one, hadKey: false }))
+    .filter((host) => host.serial !== serial && !revoked.includes(host.serial))
+    .map((host) => (replaced === undefined ? host : { ...host, hadKey: false }))
   // A restore must not revive a revoked token, and a token names its authority.
   const tokens = backup === undefined && replaced === undefined ? base.tokens : []
   const ledger = { ...base, hosts: [...hosts, own], tokens }

@@ -150,7 +150,7 @@ export async function rotate(member: Member, store: Store, report: Report): Prom
     // Only the hosts that `midonet host list` shows keep their access.
     const nameOf = (id: string) =>
       store.get('removedHost', id) === undefined ? store.get('host', id)?.name : undefined
-    const seated = (id: string) => draft.members.some((one) => one.host === id)
+    const seated = (id: string) => draft.members.some((member) => member.host === id)
     const leaving = draft.ledger.hosts.filter(({ id }) => nameOf(id) === undefined)
     if (leaving.some(({ id }) => id === host.hostId))
       refuse('this host was removed from the cluster')
@@ -177,7 +177,7 @@ function fromReplica({ host, membership: { roster }, store }: Member): Content {
   const { generation, members, revoked, ledger } = roster
   // The records make the controller notify the former voters, which may return with a quorum of their own.
   const hosts = members.flatMap(({ host: id, address }): HostRecord | [] => {
-    const serial = ledger?.hosts.find((one) => one.id === id)?.serial
+    const serial = ledger?.hosts.find((host) => host.id === id)?.serial
     const name = store.get('host', id)?.name ?? id
     if (serial === undefined) return []
     return { id, name, address, serial, state: 'member', sinceMs: Date.now(), format: ledgerFormat }

@@ -25,7 +25,7 @@ export type Standing = ResponseOf<'standing'> & { readonly id: string; readonly 
 
 /** Returns the data directory of this host's etcd, if it is a voter that has one. */
 export function ownData({ host, membership: { roster } }: MemberView): string | undefined {
-  const own = roster.members.find((one) => one.host === host.hostId)
+  const own = roster.members.find((member) => member.host === host.hostId)
   const data = own && host.etcd.dataOf(roster.generation, own.id)
   return isVoterIn(roster, host.hostId) && existsSync(`${data}/member/wal`) ? data : undefined
 }

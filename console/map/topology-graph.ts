@@ -32,19 +32,19 @@ export function topologyGraph(topology: TopologyView, query: Query): GraphData {
   })
   const members = containers.filter(({ name }) => !query.container || name === query.container)
   const bridges = new Set(members.flatMap(({ endpoints }) => endpoints.map(({ bridge }) => bridge)))
-  const selected = networks.filter((one) =>
-    query.network ? isChosen(one) : !query.container || bridges.has(one.id),
+  const selected = networks.filter((network) =>
+    query.network ? isChosen(network) : !query.container || bridges.has(network.id),
   )
   const shown = selected.slice(0, drawnMax)
   for (const one of few(selected.map(boxOf), 'network', '')) nodes.set(one.id, one)
   for (const network of shown) {
-    const attached = members.flatMap((one): Node | [] => {
-      const endpoint = one.endpoints.find(({ bridge }) => bridge === network.id)
-      const address = one.endpoints.length === 1 ? endpoint?.addresses[0] : undefined
-      const note = `${address ?? ''} on ${one.host}`.trim()
-      const kind = one.name === query.container ? 'chosen' : ''
-      const id = `${one.host} ${one.name}`
-      return endpoint ? { id, name: one.name, note, kind, link: containerLink(one) } : []
+    const attached = members.flatMap((member): Node | [] => {
+      const endpoint = member.endpoints.find(({ bridge }) => bridge === network.id)
+      const address = member.endpoints.length === 1 ? endpoint?.addresses[0] : undefined
+      const note = `${address ?? ''} on ${member.host}`.trim()
+      const kind = member.name === query.container ? 'chosen' : ''
+      const id = `${member.host} ${member.name}`
+      return endpoint ? { id, name: member.name, note, kind, link: containerLink(member) } : []
     })
     const most = Math.floor((drawnMax * 2) / Math.max(2, shown.length))
     for (const one of few(attached, 'container', network.name, most)) connect(one, boxOf(network))
@@ -58,7 +58,8 @@ export function topologyGraph(topology: TopologyView, query: Query): GraphData {
       connect(boxOf(network), router)
       if (network.egress.length > 0) connect(router, outside)
       const others = networks.filter(
-        (one) => !selected.includes(one) && one.routers.some((other) => other.id === id),
+        (network) =>
+          !selected.includes(network) && network.routers.some((other) => other.id === id),
       )
       for (const one of few(others.map(boxOf), 'network', name)) connect(router, one)
     }

@@ -53,8 +53,8 @@ function Details({ view, container }: Pick<PageProps, 'view'> & { container: Con
         <a href={linkTo('why', { from: name })}>Trace from here</a>
         <a href={linkTo('map', { view: 'topology', container: name })}>Show its topology</a>
       </p>
-      {endpoints.map((one) => (
-        <Endpoint key={one.id} endpoint={one} />
+      {endpoints.map((endpoint) => (
+        <Endpoint key={endpoint.id} endpoint={endpoint} />
       ))}
       {pools.length > 0 && (
         <>

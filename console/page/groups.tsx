@@ -35,7 +35,7 @@ export function Groups({ view: { topology }, query }: PageProps) {
     return matches(
       name,
       rules,
-      members.map((one) => one.name),
+      members.map((member) => member.name),
     )
   })
   matching.sort((a, b) => Number(b.name === query.filter) - Number(a.name === query.filter))
@@ -76,7 +76,7 @@ export function Groups({ view: { topology }, query }: PageProps) {
 
 /** Creates the chains that the first member would create, so that both directions can be edited at once. */
 function creation(name: string, { groups }: TopologyView): readonly object[] {
-  if (groups.some((one) => one.name === name || one.outbound?.name === name))
+  if (groups.some((group) => group.name === name || group.outbound?.name === name))
     throw new InputError(`A group or chain named ${name} already exists.`)
   return [{ op: 'create', kind: 'chain', value: { name } }, ...outboundCreation(name)]
 }

@@ -5,7 +5,7 @@ import { Badge, Table } from '../parts.tsx'
 /** Renders the page. */
 export function Hosts({ view }: PageProps) {
   const tunnels = view.hosts.flatMap(({ name, report }) =>
-    (report?.tunnels ?? []).map((one) => ({ ...one, from: name })),
+    (report?.tunnels ?? []).map((tunnel) => ({ ...tunnel, from: name })),
   )
   return (
     <>
@@ -104,7 +104,7 @@ function Gateways({ view: { hosts, switches } }: Pick<PageProps, 'view'>) {
       <Table
         name="BGP"
         rows={hosts.flatMap(({ name, report }) =>
-          (report?.sessions ?? []).map((one) => ({ ...one, host: name })),
+          (report?.sessions ?? []).map((session) => ({ ...session, host: name })),
         )}
         empty="No router has a BGP peer."
         columns={{

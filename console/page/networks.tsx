@@ -49,7 +49,9 @@ export function Networks({ view: { topology }, query: { filter } }: PageProps) {
           Addresses: ({ endpoints }) => (
             <Lines items={endpoints.map(({ addresses }) => addresses.join(', '))} />
           ),
-          Published: ({ endpoints }) => <Lines items={endpoints.flatMap((one) => one.published)} />,
+          Published: ({ endpoints }) => (
+            <Lines items={endpoints.flatMap((endpoint) => endpoint.published)} />
+          ),
           Groups: ({ endpoints }) => (
             <GroupLinks groups={[...new Set(endpoints.flatMap(({ groups }) => groups))]} />
           ),
@@ -66,9 +68,9 @@ export function Networks({ view: { topology }, query: { filter } }: PageProps) {
 function choose(topology: TopologyView, filter: string | undefined) {
   const matches = matcher(filter)
   const all = new Map(
-    topology.networks.map((one) => {
-      const router = one.routers.map(({ name }) => name).join(', ')
-      return [one.id, { ...one, router, count: 0, isFound: false }]
+    topology.networks.map((network) => {
+      const router = network.routers.map(({ name }) => name).join(', ')
+      return [network.id, { ...network, router, count: 0, isFound: false }]
     }),
   )
   const containers = topology.containers.filter(({ name, host, endpoints }) => {

@@ -132,8 +132,10 @@ export function hasOtherFilters(socket: NetlinkSocket, index: number, name: stri
 export function hasEarlierFilter(socket: NetlinkSocket, index: number): boolean {
   const filters = listFilters(socket, index, 'ingress')
   // The kernel lists filters in the order in which they run. The entry without a handle only opens a priority.
-  const own = filters.findIndex((one) => readWord(one, 16) === info && readWord(one, 8) === handle)
-  return filters.slice(0, Math.max(own, 0)).some((one) => readWord(one, 8) !== 0)
+  const own = filters.findIndex(
+    (filter) => readWord(filter, 16) === info && readWord(filter, 8) === handle,
+  )
+  return filters.slice(0, Math.max(own, 0)).some((filter) => readWord(filter, 8) !== 0)
 }
 
 function listFilters(

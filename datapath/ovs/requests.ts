@@ -111,7 +111,7 @@ export class Requests {
     out.close(metadata)
     const list = out.nest(packetAttr.actions)
     const isAsked = actions.some(makesUpcall)
-    writeActions(out, isAsked ? actions.filter((one) => !makesUpcall(one)) : actions, key, 0)
+    writeActions(out, isAsked ? actions.filter((action) => !makesUpcall(action)) : actions, key, 0)
     if (out.size - list > limits.actionsSize) {
       out.cancel()
       throw tooMany(actions.length)

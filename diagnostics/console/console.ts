@@ -94,7 +94,7 @@ export class Console {
       const report = reports.get(id)
       const addresses = store
         .list('zoneMember')
-        .flatMap((one) => (one.host === id ? one.address : []))
+        .flatMap((member) => (member.host === id ? member.address : []))
       const isAlive = report !== undefined || store.get('hostAlive', id) !== undefined
       const omitted = { talks: undefined, refused: undefined, traffic: undefined }
       const encrypt = store.get('hostKey', id)?.mode ?? ('off' as const)

@@ -78,7 +78,9 @@ export async function previewChange(
 }
 
 function newRules(reader: Reader, names: Names, changes: readonly Change[]): Preview['rules'] {
-  const created = changes.flatMap((one) => (one.kind === 'rule' && !one.before && one.value) || [])
+  const created = changes.flatMap(
+    (change) => (change.kind === 'rule' && !change.before && change.value) || [],
+  )
   return created
     .sort((a, b) => a.position - b.position)
     .map((rule) => {
@@ -98,8 +100,10 @@ function copyOf(reader: Reader): { objects: Objects; topology: VirtualTopology }
   const objects = new Objects()
   const topology = new VirtualTopology(host)
   objects.apply(changes)
-  const here = changes.map((one) =>
-    one.kind === 'binding' && one.value ? { ...one, value: { ...one.value, host } } : one,
+  const here = changes.map((change) =>
+    change.kind === 'binding' && change.value
+      ? { ...change, value: { ...change.value, host } }
+      : change,
   )
   topology.apply({ revision: 0, changes: here })
   for (const [at, { id }] of reader.list('binding').entries()) topology.setVport(id, at + 1)
@@ -129,7 +133,7 @@ function packetsOf(
     reader.get('network', receiver?.network) ?? reader.get('loadBalancer', vip?.loadBalancer) ?? {}
   const uplinks = reader
     .list('uplink')
-    .filter((one) => one.router === router && one.host === (receiver ?? one).host)
+    .filter((uplink) => uplink.router === router && uplink.host === (receiver ?? uplink).host)
   const ends = {
     protocol,
     src: { address: src, port: limits.clientPort },

@@ -50,7 +50,9 @@ export function previewedConnections(
 ): { readonly talks: readonly ConnectionSummary[]; readonly isPartial: boolean } {
   // The address of a removed container may belong to another one now.
   const recent = connections.filter(
-    (one) => isPreviewed(one) && (one.client.type !== 'other' || one.from === one.src),
+    (connection) =>
+      isPreviewed(connection) &&
+      (connection.client.type !== 'other' || connection.from === connection.src),
   )
   const viaVips = recent.flatMap((one) =>
     balancers

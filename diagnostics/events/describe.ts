@@ -56,7 +56,9 @@ export function describeChanges(reader: Reader, all: readonly Change[]): readonl
 /** Omits the rules that have only moved to make room for a new rule. */
 function withoutRenumbering(changes: readonly Change[]): readonly Change[] {
   const extended = new Set(
-    changes.flatMap((one) => (one.kind === 'rule' && !one.before ? (one.value?.chain ?? []) : [])),
+    changes.flatMap((change) =>
+      change.kind === 'rule' && !change.before ? (change.value?.chain ?? []) : [],
+    ),
   )
   return changes.filter(({ kind, before, value }) => {
     if (kind !== 'rule' || before === undefined || !extended.has(value?.chain ?? '')) return true
@@ -167,9 +169,9 @@ function findContainer(reader: Reader, { pool, address }: PoolMember): Endpoint 
   return reader
     .list('endpoint')
     .find(
-      (one) =>
-        one.address?.startsWith(`${address}/`) &&
-        reader.get('network', one.network)?.router === balancer?.router,
+      (endpoint) =>
+        endpoint.address?.startsWith(`${address}/`) &&
+        reader.get('network', endpoint.network)?.router === balancer?.router,
     )
 }
 

@@ -40,7 +40,10 @@ export function withoutGenerated(reader: Reader, all: readonly Change[]): readon
   const isLink = (id: string) => {
     if (id.length !== 32) return false
     if (uplinks.has(id) || reader.get('uplink', id) !== undefined) return true
-    const routers = () => [...changed('router'), ...reader.list('router').map((one) => one.id)]
+    const routers = () => [
+      ...changed('router'),
+      ...reader.list('router').map((router) => router.id),
+    ]
     tenantLinks ??= new Set(routers().map((router) => tenantLink(router).id))
     return tenantLinks.has(id)
   }

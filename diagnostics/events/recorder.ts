@@ -130,7 +130,7 @@ export class EventRecorder {
     const first = isForced ? -1 : this.#waiting.findIndex(({ isReady }) => !isReady)
     const ready = this.#waiting.splice(0, first < 0 ? this.#waiting.length : first)
     const events = ready.map((one) => this.#withNames(one))
-    this.#history.add(events.filter((one) => !isDoctorsTest(one)))
+    this.#history.add(events.filter((event) => !isDoctorsTest(event)))
     if (first < 0) this.#deleted.clear()
   }
 

@@ -110,7 +110,7 @@ export function publishedVips(
   if (client.type !== 'outside') return []
   return pools
     .filter(({ members }) =>
-      members.some((one) => one.address === dst && [0, port].includes(one.port)),
+      members.some((member) => member.address === dst && [0, port].includes(member.port)),
     )
     .flatMap(({ vips }) =>
       vips.filter((vip) => vip.protocol === protocol && vip.published.length > 0),
@@ -151,8 +151,10 @@ function vipServerFinder({ containers, networks, balancers }: ClusterInventory) 
 function peerFinder({ containers, networks }: ClusterInventory) {
   const named = groupBy(containers, ({ name }) => name)
   const ownersOf = ownerFinder(containers)
-  const blocks = networks.flatMap(({ subnets }) => subnets.flatMap((one) => parseBlock(one) ?? []))
-  const gateways = new Set(networks.flatMap((one) => one.gateways))
+  const blocks = networks.flatMap(({ subnets }) =>
+    subnets.flatMap((subnet) => parseBlock(subnet) ?? []),
+  )
+  const gateways = new Set(networks.flatMap((network) => network.gateways))
   const containerOf = (name: string, address: string, reporter: string) => {
     const owners = ownersOf(address).map(({ container }) => container)
     // Flows name only the containers of Docker and CNI. A bound interface appears under its address.

@@ -40,14 +40,17 @@ export function describeObject(
     case 'network': {
       const { id, routers } = found.value
       const containers = inventory.containers
-        .map((one) => ({ ...one, endpoints: one.endpoints.filter(({ bridge }) => bridge === id) }))
+        .map((container) => ({
+          ...container,
+          endpoints: container.endpoints.filter(({ bridge }) => bridge === id),
+        }))
         .filter(({ endpoints }) => endpoints.length > 0)
       const addresses = new Set(
-        containers.flatMap(({ endpoints }) => endpoints.flatMap((one) => one.addresses)),
+        containers.flatMap(({ endpoints }) => endpoints.flatMap((endpoint) => endpoint.addresses)),
       )
       const isOfMember = involves(containers)
-      const isOnNetwork = (one: Connection) =>
-        isOfMember(one) && (addresses.has(one.src) || addresses.has(one.dst))
+      const isOnNetwork = (connection: Connection) =>
+        isOfMember(connection) && (addresses.has(connection.src) || addresses.has(connection.dst))
       return {
         type: 'network',
         ...found.value,
@@ -67,9 +70,9 @@ export function describeObject(
       }
     case 'balancer': {
       const pools = found.value.pools.map(({ id }) => id)
-      const isToVip = (one: Connection) =>
-        (one.server.type === 'balancer' && pools.includes(one.server.pool)) ||
-        publishedVips(found.value, one).length > 0
+      const isToVip = (connection: Connection) =>
+        (connection.server.type === 'balancer' && pools.includes(connection.server.pool)) ||
+        publishedVips(found.value, connection).length > 0
       return { type: 'balancer', ...found.value, ...recent(sources, isToVip), notes }
     }
   }
@@ -86,7 +89,7 @@ function describeContainer(
     const port = reader.get('port', id)
     const endpoint = reader.get('endpoint', id)
     if (port?.kind !== 'bridge') return []
-    const routers = inventory.networks.find((one) => one.id === bridge)?.routers ?? []
+    const routers = inventory.networks.find((network) => network.id === bridge)?.routers ?? []
     return [
       {
         ...summary,
@@ -103,14 +106,15 @@ function describeContainer(
     pools.flatMap(({ id, name, vips, members }) =>
       members
         .filter(
-          (one) => one.container?.name === container.name && one.container.host === container.host,
+          (member) =>
+            member.container?.name === container.name && member.container.host === container.host,
         )
         .map(({ state }) => ({ id, balancer, name, vips: vips.map(({ text }) => text), state })),
     ),
   )
   const isOfName = involves([container])
   const isOnItsNetworks = isOnNetworksOf(inventory, container)
-  const isOwn = (one: Connection) => isOfName(one) && isOnItsNetworks(one)
+  const isOwn = (connection: Connection) => isOfName(connection) && isOnItsNetworks(connection)
   const isToPool = ({ server }: Connection) =>
     server.type === 'balancer' && memberships.some(({ id }) => id === server.pool)
   return {
@@ -129,7 +133,7 @@ function isOnNetworksOf(
 ): (one: Connection) => boolean {
   const own = networks.filter(({ id }) => endpoints.some(({ bridge }) => bridge === id))
   if (own.length === 0 || own.some(({ subnets }) => subnets.length === 0)) return () => true
-  const blocks = own.flatMap(({ subnets }) => subnets.flatMap((one) => parseBlock(one) ?? []))
+  const blocks = own.flatMap(({ subnets }) => subnets.flatMap((subnet) => parseBlock(subnet) ?? []))
   return ({ src, dst }) =>
     [src, dst]
       .flatMap((text) => parseAddress(text) ?? [])

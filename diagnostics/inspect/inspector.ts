@@ -43,7 +43,9 @@ export class Inspector implements InspectSource {
   async containers(isAll: boolean): Promise<readonly ContainerSummary[]> {
     const { store, hostId, names, selector, docker } = this.#dependencies
     await docker.refresh()
-    return listContainersOf(store, names, hostId, selector, isAll).filter((one) => !one.isInterface)
+    return listContainersOf(store, names, hostId, selector, isAll).filter(
+      (container) => !container.isInterface,
+    )
   }
 
   async inspect(request: InspectRequest): Promise<Inspected> {
@@ -58,9 +60,9 @@ export class Inspector implements InspectSource {
     const traffic = trafficOf(reader, inventory, await this.#reports.collectAll())
     const described = describeObject({ ...current, traffic }, found, notes)
     if (described.type !== 'container' || described.host !== inventory.host) return described
-    const endpoints = described.endpoints.map(async (one) => ({
-      ...one,
-      needsAgent: await this.#dependenceOf(one.id),
+    const endpoints = described.endpoints.map(async (endpoint) => ({
+      ...endpoint,
+      needsAgent: await this.#dependenceOf(endpoint.id),
     }))
     return { ...described, endpoints: await Promise.all(endpoints) }
   }
@@ -118,7 +120,10 @@ export class Inspector implements InspectSource {
     const bridges = containers.flatMap(({ endpoints }) => endpoints.map(({ bridge }) => bridge))
     const members = groupBy(bridges, (bridge) => bridge)
     return {
-      networks: networks.map((one) => ({ ...one, containers: members.get(one.id)?.length ?? 0 })),
+      networks: networks.map((network) => ({
+        ...network,
+        containers: members.get(network.id)?.length ?? 0,
+      })),
       groups,
     }
   }

@@ -103,7 +103,7 @@ function bridgeName(
   id: string,
   networks: readonly Network[],
 ): string {
-  const [name] = networks.flatMap((one) => names.get(one.id) ?? [])
+  const [name] = networks.flatMap((network) => names.get(network.id) ?? [])
   return name ?? reader.get('bridge', id)?.name ?? displayName(id, names)
 }
 
@@ -155,7 +155,7 @@ function listNetworks(reader: Reader, names: Names, hostId: string): readonly Ne
   const bridges = reader.list('bridge').filter(({ id }) => !isOfServicePort(id))
   const summaries = bridges.map(({ id, mtu }) => {
     const networks = networksOn(id)
-    const subnets = networks.flatMap((one) => [...one.subnets, ...one.subnets6])
+    const subnets = networks.flatMap((network) => [...network.subnets, ...network.subnets6])
     return {
       id,
       name: bridgeName(reader, names, id, networks),
@@ -195,7 +195,9 @@ function listContainers(
       id,
       network: networkNameOf(port.bridge) ?? port.bridge,
       bridge: port.bridge,
-      addresses: addresses.map((one) => (one.includes(':') ? canonicalAddress(one) : one)),
+      addresses: addresses.map((address) =>
+        address.includes(':') ? canonicalAddress(address) : address,
+      ),
       published: formatPublished(endpoint ? portBindingsOf(reader, endpoint) : []),
       portMappings,
       groups: endpoint?.securityGroups ?? [],
@@ -231,7 +233,7 @@ function listGroups(
 ): readonly GroupSummary[] {
   const devices = [...reader.list('port'), ...reader.list('router'), ...reader.list('bridge')]
   const referenced = new Set([
-    ...devices.flatMap((one) => [one.inboundChain, one.outboundChain]),
+    ...devices.flatMap((device) => [device.inboundChain, device.outboundChain]),
     ...reader.list('rule').flatMap(({ action }) => (action.kind === 'jump' ? action.chain : [])),
   ])
   const memberships = containers.flatMap((container) =>
@@ -285,24 +287,28 @@ function listBalancers(
   const place = ({ address, port }: { address: string; port: number }) =>
     port === 0 ? address : withPort(address, port)
   const balancers = reader.list('loadBalancer').map(({ id, name, router, adminUp }) => {
-    const attached = networks.filter(({ routers }) => routers.some((one) => one.id === router))
+    const attached = networks.filter(({ routers }) =>
+      routers.some((candidate) => candidate.id === router),
+    )
     const containerAt = (address: string) => {
       const owner = ownersOf(address).find(({ bridge }) => attached.some(({ id }) => id === bridge))
       return owner && refOf(owner.container)
     }
     const pools = poolsOf(id).map((pool): PoolSummary => {
-      const members = membersOf(pool.id).map((one) => ({
-        id: one.id,
-        address: one.address,
-        port: one.port,
-        text: place(one),
-        container: containerAt(one.address),
-        weight: one.weight,
-        state: one.adminUp ? (one.status ?? ('active' as const)) : ('down' as const),
+      const members = membersOf(pool.id).map((member) => ({
+        id: member.id,
+        address: member.address,
+        port: member.port,
+        text: place(member),
+        container: containerAt(member.address),
+        weight: member.weight,
+        state: member.adminUp ? (member.status ?? ('active' as const)) : ('down' as const),
       }))
       const isOfSwarm = isOfService(pool.id)
       // Swarm names a task `SERVICE.SLOT.ID`.
-      const service = members.find((one) => isOfSwarm && one.container)?.container?.name.split('.')
+      const service = members
+        .find((member) => isOfSwarm && member.container)
+        ?.container?.name.split('.')
       const monitor = reader.get('healthMonitor', pool.healthMonitor)
       return {
         id: pool.id,

@@ -97,8 +97,8 @@ export function lookUp(inventory: ClusterInventory, request: InspectRequest) {
   const { name } = request
   const address = parseAddress(name)
   const alias = address === undefined ? name : formatAddress(address)
-  const candidates = candidatesOf(inventory).filter((one) => fits(one, request))
-  const named = candidates.filter((one) => one.name === name)
+  const candidates = candidatesOf(inventory).filter((candidate) => fits(candidate, request))
+  const named = candidates.filter((candidate) => candidate.name === name)
   const matches = [
     named,
     candidates.filter(({ aliases }) => aliases.includes(alias)),
@@ -122,8 +122,8 @@ export function lookUp(inventory: ClusterInventory, request: InspectRequest) {
       notes: [],
     }
   const [found] = [matches, containers, local].find(({ length }) => length === 1) ?? []
-  const choice = (one: Candidate) =>
-    `${describe(one)}: midonet inspect ${argumentsFor(one, name, matches)}`
+  const choice = (candidate: Candidate) =>
+    `${describe(candidate)}: midonet inspect ${argumentsFor(candidate, name, matches)}`
   const list = (all: readonly Candidate[]) => [
     ...all.slice(0, listedMax).map(choice),
     ...(all.length > listedMax ? [`${all.length - listedMax} more`] : []),
@@ -133,7 +133,7 @@ export function lookUp(inventory: ClusterInventory, request: InspectRequest) {
       'CONFLICT',
       `${name} is ambiguous; choose one of:\n  ${list(matches).join('\n  ')}`,
     )
-  return { found, notes: list(matches.filter((one) => one !== found)) }
+  return { found, notes: list(matches.filter((match) => match !== found)) }
 }
 
 /** Returns the error for a name that matches nothing. */
@@ -146,7 +146,7 @@ export function unknownName(inventory: ClusterInventory, request: InspectRequest
     all.flatMap((one) => (fits(one, request) && one.name) || []),
   )
   const routed = inventory.networks.filter(({ routers }) =>
-    routers.some((one) => one.name === name),
+    routers.some((router) => router.name === name),
   )
   const hint = other
     ? `there is a ${describe(other)}`
@@ -167,23 +167,24 @@ export function unknownName(inventory: ClusterInventory, request: InspectRequest
   return new ApiError('NOT_FOUND', `no ${what} is named ${name}; ${hint}`)
 }
 
-function fits(one: Candidate, { type, host }: InspectRequest): boolean {
-  const isOnHost = host === undefined || (one.type === 'container' && one.value.host === host)
-  return isOnHost && (type ?? one.type) === one.type
+function fits(candidate: Candidate, { type, host }: InspectRequest): boolean {
+  const isOnHost =
+    host === undefined || (candidate.type === 'container' && candidate.value.host === host)
+  return isOnHost && (type ?? candidate.type) === candidate.type
 }
 
-function describe(one: Candidate): string {
-  const where = one.type === 'container' ? ` on host ${one.value.host}` : ''
-  return `${nouns[one.type]} ${one.name ?? one.ids[0]}${where}`
+function describe(candidate: Candidate): string {
+  const where = candidate.type === 'container' ? ` on host ${candidate.value.host}` : ''
+  return `${nouns[candidate.type]} ${candidate.name ?? candidate.ids[0]}${where}`
 }
 
 /** Returns the arguments that select one of several matches. */
-function argumentsFor(one: Candidate, name: string, matches: readonly Candidate[]): string {
+function argumentsFor(candidate: Candidate, name: string, matches: readonly Candidate[]): string {
   const isUnique = (request: InspectRequest) =>
     matches.filter((other) => fits(other, request)).length === 1
   const word = /^[\w.:/-]+$/.test(name) ? name : `'${name.replaceAll("'", "'\\''")}'`
-  if (isUnique({ name, type: one.type })) return `--type ${one.type} ${word}`
-  if (one.type === 'container' && isUnique({ name, host: one.value.host }))
-    return `--host ${one.value.host} ${word}`
-  return `--type ${one.type} ${one.ids[0]}`
+  if (isUnique({ name, type: candidate.type })) return `--type ${candidate.type} ${word}`
+  if (candidate.type === 'container' && isUnique({ name, host: candidate.value.host }))
+    return `--host ${candidate.value.host} ${word}`
+  return `--type ${candidate.type} ${candidate.ids[0]}`
 }

@@ -4,7 +4,7 @@ import type { PortMapping } from '../../topology/model.ts'
 /** Formats port bindings as in `0.0.0.0:8080->80/tcp`. Consecutive ports are combined into a range. */
 export function formatPublished(bindings: readonly PortMapping[]): string[] {
   const all = bindings
-    .map((one) => ({ ...one, on: bracketed(one.hostAddress), count: 1 }))
+    .map((binding) => ({ ...binding, on: bracketed(binding.hostAddress), count: 1 }))
     .sort(
       (a, b) =>
         a.protocol.localeCompare(b.protocol) ||

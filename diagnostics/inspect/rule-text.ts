@@ -51,7 +51,7 @@ function describeAction(reader: Reader, names: Names, action: RuleAction): strin
     case 'snat':
     case 'dnat': {
       const targets = action.targets.map(
-        (one) => `${rangeText(one)}${one.ports ? ` port ${rangeText(one.ports)}` : ''}`,
+        (target) => `${rangeText(target)}${target.ports ? ` port ${rangeText(target.ports)}` : ''}`,
       )
       return `${natName(action)} to ${targets.join(', ')}`
     }

@@ -57,7 +57,7 @@ export function findBalancerProblems(
     ),
   )
   const problems: Problem[] = []
-  for (const vip of new Map(vips.map((one) => [sideOf(one), one])).values()) {
+  for (const vip of new Map(vips.map((vip) => [sideOf(vip), vip])).values()) {
     const all = members.get(sideOf(vip)) ?? []
     if (all.some(isHealthy)) continue
     const { loadBalancer: balancer, pool } = namesOf(store, vip, names)

@@ -173,7 +173,9 @@ function measureEncryption({ encryption }: StatusSections, from: string): readon
 
 function measureGateways({ sessions = [], vteps }: StatusSections): readonly Measured[] {
   const bySession = (sampleValue: (one: (typeof sessions)[number]) => number) =>
-    sessions.map((one): Sample => [{ router: one.router, peer: one.peer }, sampleValue(one)])
+    sessions.map(
+      (session): Sample => [{ router: session.router, peer: session.peer }, sampleValue(session)],
+    )
   const switches = vteps?.map(
     ({ name, controller }): Sample => [{ switch: name }, Number(controller !== undefined)],
   )
@@ -239,7 +241,7 @@ function freeAddresses(reader: Reader, names: Names, host: string): readonly Sam
       const free =
         Number(block.last - block.first) -
         1 -
-        addresses.filter((one) => blockHas(block, one)).length
+        addresses.filter((address) => blockHas(block, address)).length
       return [[{ network: networkNameOf(reader, names, id), subnet }, Math.max(0, free)]]
     }),
   )

@@ -200,7 +200,9 @@ function ownerOfList(
   const owners = referrers(reader, 'port', 'chain', chain).flatMap(
     ({ id }) => reader.get('endpoint', id) ?? [],
   )
-  const found = owners.find((one) => one.id === port || addressesOfEndpoint(one).includes(address))
+  const found = owners.find(
+    (owner) => owner.id === port || addressesOfEndpoint(owner).includes(address),
+  )
   return found ?? (owners.length === 1 ? owners[0] : undefined)
 }
 

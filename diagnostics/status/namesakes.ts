@@ -53,9 +53,9 @@ function describeCause(network: DockerNetwork): string {
 }
 
 /** Networks that share a router are connected, and those whose bridges the user has named are separate on purpose. */
-function isSeparate(one: Network, other: Network): boolean {
+function isSeparate(network: Network, other: Network): boolean {
   const isNamed = ({ options }: Network) =>
     networkNameKey in options || 'org.midonet.bridge' in options
-  const isRouted = one.router !== undefined && one.router === other.router
-  return one.bridge !== other.bridge && !isRouted && !(isNamed(one) && isNamed(other))
+  const isRouted = network.router !== undefined && network.router === other.router
+  return network.bridge !== other.bridge && !isRouted && !(isNamed(network) && isNamed(other))
 }

@@ -59,6 +59,6 @@ function withContainerNames(problem: Problem, names: Names): Problem {
   if (problem.code !== 'port-connection-limit') return problem
   return {
     ...problem,
-    ports: problem.ports.map((one) => ({ ...one, port: names.get(one.port) ?? one.port })),
+    ports: problem.ports.map((port) => ({ ...port, port: names.get(port.port) ?? port.port })),
   }
 }

@@ -2,7 +2,7 @@
 
 import type { DatapathStatus, ForwardingStatus } from '../../agent/worker/supervisor.ts'
 import { type EncryptionStatus, summarizeEncryption } from '../../cluster/encryption/status.ts'
-import type { ClusterSummary } from '../../cluster/verdict.ts'
+import type { ClusterSummary } from '../../cluster/monitor.ts'
 import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
 import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
 import type { DnsForwarderStatus } from '../../policy/dns/forwarder/feature.ts'
@@ -305,16 +305,16 @@ export function formatSessions(sessions: readonly SessionStatus[]): readonly str
     '',
     ...table(
       ['BGP ROUTER', 'AS', 'PEER', 'PEER AS', 'STATE', 'DURATION', 'RECEIVED', 'ADVERTISED', 'BFD'],
-      sessions.map((one) => [
-        one.router,
-        String(one.asn),
-        one.peer,
-        String(one.peerAsn),
-        one.state,
-        duration(one.forS),
-        String(one.received),
-        String(one.advertised),
-        one.bfd ?? '-',
+      sessions.map((session) => [
+        session.router,
+        String(session.asn),
+        session.peer,
+        String(session.peerAsn),
+        session.state,
+        duration(session.forS),
+        String(session.received),
+        String(session.advertised),
+        session.bfd ?? '-',
       ]),
     ),
     ...sessions.flatMap(({ peer, state, lastReset }) =>
@@ -342,11 +342,11 @@ function formatConnections({ forwarding, endpoints }: Status): readonly string[]
 /** Formats the hardware switches as a table after an empty line. Returns no lines if there are no switches. */
 export function formatVteps(vteps: readonly VtepStatus[] = []): readonly string[] {
   if (vteps.length === 0) return []
-  const rows = vteps.map((one) => [
-    one.name,
-    one.controller === undefined ? 'disconnected' : `connected to ${one.controller}`,
-    String(one.bindings),
-    `${one.localMacs} learned, ${one.remoteMacs} advertised`,
+  const rows = vteps.map((vtep) => [
+    vtep.name,
+    vtep.controller === undefined ? 'disconnected' : `connected to ${vtep.controller}`,
+    String(vtep.bindings),
+    `${vtep.localMacs} learned, ${vtep.remoteMacs} advertised`,
   ])
   return ['', ...table(['SWITCH', 'STATE', 'BINDINGS', 'MACS'], rows)]
 }

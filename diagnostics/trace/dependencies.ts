@@ -116,7 +116,7 @@ function routeInContainer(
   const namespace = namespaceOf(endpoint)
   if (endpoint.host !== hostId || namespace === undefined) return undefined
   // The index of a veth's host end identifies the container's end, whose name and addresses can change.
-  const indexOf = (one: Endpoint) => interfaceIndex(one.interface ?? '')
+  const indexOf = (endpoint: Endpoint) => interfaceIndex(endpoint.interface ?? '')
   const index = indexOf(endpoint)
   let decision: RouteDecision | undefined
   try {

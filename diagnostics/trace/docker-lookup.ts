@@ -18,7 +18,9 @@ export async function findContainer(
 ): Promise<DockerContainer | 'stopped' | undefined> {
   // The name becomes part of a URL.
   if (!/^[a-zA-Z0-9][\w.-]*$/.test(name) || !docker.isExpected()) return undefined
-  const running = (await listContainersFor(docker, name)).find((one) => one.name === name)
+  const running = (await listContainersFor(docker, name)).find(
+    (container) => container.name === name,
+  )
   if (running !== undefined) return running
   const described = await lookingUp(name, docker.client.describe(name))
   return isStopped(described) ? 'stopped' : undefined

@@ -42,7 +42,7 @@ export function findEnds(
   if (called.length > 0) return called.map(endOf)
   const tasks = endpoints.filter(({ id }) => names.get(id)?.startsWith(`${name}.`) === true)
   if (tasks.length > 0) return role === 'source' ? tasks.map(endOf) : endsOfService(reader, tasks)
-  const vip = reader.list('vip').find((one) => one.name === name)
+  const vip = reader.list('vip').find((vip) => vip.name === name)
   if (vip !== undefined) return [{ port: undefined, network: undefined, addresses: [vip.address] }]
   try {
     const port = reader.get('port', findTracePort(reader, name, []))
@@ -112,8 +112,9 @@ function endsOfService(reader: Reader, tasks: readonly Endpoint[]): readonly Tra
 function endsOfAddress(reader: Reader, address: string): readonly TraceEnd[] {
   const endpoints = reader
     .list('endpoint')
-    .filter((one) => addressesOfEndpoint(one).includes(address))
-  if (endpoints.length > 0) return endpoints.map((one) => ({ ...endOf(one), addresses: [address] }))
+    .filter((endpoint) => addressesOfEndpoint(endpoint).includes(address))
+  if (endpoints.length > 0)
+    return endpoints.map((endpoint) => ({ ...endOf(endpoint), addresses: [address] }))
   return [{ port: portOfAddress(reader, address), network: undefined, addresses: [address] }]
 }
 
@@ -125,8 +126,8 @@ export function portOfAddress(
 ): string | undefined {
   const listed = reader
     .list('port')
-    .flatMap((one) =>
-      one.kind === 'bridge' && addressesBehind(one).includes(address) ? [one.id] : [],
+    .flatMap((port) =>
+      port.kind === 'bridge' && addressesBehind(port).includes(address) ? [port.id] : [],
     )
   const all = [...listed, ...findLearned(reader, address).map(({ port }) => port)]
   return all.find((id) => id === likely) ?? all[0]

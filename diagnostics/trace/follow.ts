@@ -116,8 +116,8 @@ export async function continueTrip(
           { kind: 'host', host: uplink.host, ingress: uplink.interface, packet },
           path,
         )
-  return paths.map((one) =>
-    one.failure === undefined ? checkReply(dependencies, one, at, trip) : one,
+  return paths.map((path) =>
+    path.failure === undefined ? checkReply(dependencies, path, at, trip) : path,
   )
 }
 
@@ -280,7 +280,7 @@ async function followOtherHost(
   const path = withUnchecked(before, { code: 'other-host', host: at.host })
   const state = desiredState(dependencies.reader, at.host)
   const mapping = findPortMapping(state, at.packet)
-  const uplink = state.uplinks.find((one) => one.interface === mapping?.interface)
+  const uplink = state.uplinks.find((uplink) => uplink.interface === mapping?.interface)
   if (mapping === undefined || uplink === undefined) return [path]
   const packet = translate(mapping, at.packet)
   const leg = { ...at, trace: { mapping, outcome: { kind: 'uplink', uplink, packet } } } as const
@@ -336,7 +336,7 @@ function explainDrop(
   const client = first?.kind === 'port' ? reader.get('endpoint', first.port) : undefined
   const server = reader
     .list('endpoint')
-    .filter((one) => addressesOfEndpoint(one).includes(packet.dst))
+    .filter((endpoint) => addressesOfEndpoint(endpoint).includes(packet.dst))
   const separate =
     outcome.rule === 'unpublished-port' && client !== undefined && server.length === 1
       ? separateRouters(reader, [client], server)

@@ -11,7 +11,7 @@ export function listTraces(reader: Reader, { requests }: RecordedTraces): string
     return "no trace requests; create one with midonet cli -e 'tracerequest create bridge BRIDGE'"
   return traces
     .map(({ id, name, device, limit, enabled }) => {
-      const left = requests.find((one) => one.id === id)?.left
+      const left = requests.find((request) => request.id === id)?.left
       const state = !enabled ? 'disabled' : left === undefined ? 'at its limit' : `${left} left`
       const label = name === undefined ? id : `${id} ${name}`
       return `${label}: ${device.kind} ${device.id}, ${state} of ${limit}`

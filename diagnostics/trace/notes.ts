@@ -66,7 +66,7 @@ export function nameNotes(
   const [client] = clients
   const bridges = new Set(clients.map(bridgeOf))
   if (client === undefined || servers.length === 0) return []
-  if (servers.some((one) => bridges.has(bridgeOf(one)))) return []
+  if (servers.some((server) => bridges.has(bridgeOf(server)))) return []
   return [
     `${displayName(client.id, names)} must use the address ${packet.dst}, ` +
       'because a container resolves only the names on its own networks.',

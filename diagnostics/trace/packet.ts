@@ -148,14 +148,16 @@ export function findMacs(reader: Reader, portId: string, src: string, dst: strin
   const onLink = endpoint ? [endpoint.address, endpoint.address6] : gateways.flatMap(networksOf)
   const sharesLink = onLink.some((network) => network !== undefined && isIn(network, dst))
   const gateway =
-    gateways.find((one) => networksOf(one).some((network) => isIn(network, src))) ?? gateways[0]
+    gateways.find((gateway) => networksOf(gateway).some((network) => isIn(network, src))) ??
+    gateways[0]
   // The router replies to ARP for its VIPs.
   const isVip = vipsAt(reader.list('vip'), dst).length > 0
   const isRouted = endpoint !== undefined && gateway !== undefined && !sharesLink
   const dstMac =
     (isRouted ? gateway.mac : undefined) ??
     stationMac(dst) ??
-    gateways.find((one) => networksOf(one).some((network) => addressIn(network) === dst))?.mac ??
+    gateways.find((gateway) => networksOf(gateway).some((network) => addressIn(network) === dst))
+      ?.mac ??
     (sharesLink && !isVip ? learned(dst) : gateway?.mac)
   return { srcMac, dstMac, hasGateway: gateway !== undefined }
 }

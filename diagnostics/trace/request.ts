@@ -137,7 +137,8 @@ function findDnsName(
 ): Party | undefined {
   const name = dnsNameOf(text)
   const clients = source.ends.flatMap(({ port = '' }) => reader.get('endpoint', port) ?? [])
-  if (name === undefined || !clients.some((one) => one.usesDnsProxy === true)) return undefined
+  if (name === undefined || !clients.some((client) => client.usesDnsProxy === true))
+    return undefined
   // Each replica has its own lookups, and the trace may start at any of them.
   const isOneContainer = new Set(clients.map(({ id }) => names.get(id))).size === 1
   const addresses = (isOneContainer ? clients : [])
@@ -262,7 +263,7 @@ function addressesOfHost(
   })
   const tunnels = dependencies.reader
     .list('zoneMember')
-    .flatMap((one) => (one.host === host.id ? one.address : []))
+    .flatMap((member) => (member.host === host.id ? member.address : []))
   const listed = (host.interfaces ?? []).flatMap(({ addresses }) => addresses.map(addressOf))
   const all = [
     ...routed,
@@ -309,7 +310,7 @@ function choosePair({ reader, hostId, hosts }: TraceDependencies, source: Party,
   const pairs = source.ends.flatMap((end) =>
     target.ends.flatMap((other) =>
       other.addresses.flatMap((dst) => {
-        const src = end.addresses.find((one) => isIpv6(one) === isIpv6(dst))
+        const src = end.addresses.find((address) => isIpv6(address) === isIpv6(dst))
         const isSame = end.port !== undefined && end.port === other.port
         if (src === undefined || isSame) return []
         const isSameNetwork = end.network !== undefined && bridgeOf(end) === bridgeOf(other)

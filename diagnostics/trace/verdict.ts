@@ -128,8 +128,10 @@ export function decisivePath(paths: readonly Path[]): Path | undefined {
 /** Returns the verdict for all paths of a connection. */
 export function verdictOf(paths: readonly Path[]): Verdict {
   const { failure, legs = [] } = decisivePath(paths) ?? {}
-  const failing = paths.filter((one) => one.failure !== undefined).length
-  const open = paths.filter((one) => one.failure === undefined && one.unchecked.length > 0).length
+  const failing = paths.filter((path) => path.failure !== undefined).length
+  const open = paths.filter(
+    (path) => path.failure === undefined && path.unchecked.length > 0,
+  ).length
   if (failure !== undefined)
     return failing === paths.length
       ? failure

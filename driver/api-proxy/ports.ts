@@ -46,11 +46,11 @@ export async function addPorts(
   if (!Array.isArray(parsed)) return replacePorts(body, [inspectedPorts(store, parsed)])
   const attached = new Set(parsed.filter((one) => endpointsOf(store, one).length > 0))
   await inspections.complete([...attached].map(({ Id }) => Id))
-  const listed = (one: Container) =>
+  const listed = (container: Container) =>
     merge([
-      ...(one.Ports ?? []),
-      ...publishedOf(store, one),
-      ...(records.get(one.Id)?.config?.exposed ?? []).flatMap(portNamed),
+      ...(container.Ports ?? []),
+      ...publishedOf(store, container),
+      ...(records.get(container.Id)?.config?.exposed ?? []).flatMap(portNamed),
     ])
   return replacePorts(
     body,
@@ -100,8 +100,8 @@ function nameOf({ PrivatePort, Type }: ListedPort): string {
 
 /** Removes duplicates and the exposed entry of each published port, and orders the ports as Docker 28 does. */
 function merge(ports: readonly ListedPort[]): readonly ListedPort[] {
-  const published = new Set(ports.filter((one) => one.PublicPort !== undefined).map(nameOf))
-  const kept = ports.filter((one) => one.PublicPort !== undefined || !published.has(nameOf(one)))
+  const published = new Set(ports.filter((port) => port.PublicPort !== undefined).map(nameOf))
+  const kept = ports.filter((port) => port.PublicPort !== undefined || !published.has(nameOf(port)))
   const unique = new Map(kept.map((one) => [`${nameOf(one)} ${one.IP} ${one.PublicPort}`, one]))
   return [...unique.values()].sort(
     (a, b) => a.PrivatePort - b.PrivatePort || (a.PublicPort ?? 0) - (b.PublicPort ?? 0),
@@ -115,10 +115,10 @@ function inspectedPorts(store: Store, container: Container): PortMap | undefined
   const reported = Object.entries(container.NetworkSettings?.Ports ?? {}).flatMap(
     ([name, bindings]) =>
       portNamed(name).flatMap((port) =>
-        (bindings ?? []).map((one) => ({
+        (bindings ?? []).map((binding) => ({
           ...port,
-          IP: one.HostIp,
-          PublicPort: Number(one.HostPort),
+          IP: binding.HostIp,
+          PublicPort: Number(binding.HostPort),
         })),
       ),
   )

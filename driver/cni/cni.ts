@@ -286,7 +286,8 @@ function routeToDnsProxy(
     : (['ipv4', '0.0.0.0/0'] as const)
   if (routes.some(({ dst, table }) => dst === anywhere && table === undefined)) return []
   // The lookups must stay with an earlier attachment, which may have the default route.
-  const isServed = (one: Endpoint) => one.usesDnsProxy === true && dnsProxyAddressFor(one) === proxy
+  const isServed = (endpoint: Endpoint) =>
+    endpoint.usesDnsProxy === true && dnsProxyAddressFor(endpoint) === proxy
   if (siblingsOf(store, endpoint).some(isServed)) return []
   const gw = gatewaysOf(network, endpoint)[family]
   const route = { dst: hostCidr(proxy), ...(gw !== undefined && { gw }) }

@@ -39,7 +39,7 @@ export function usesDnsProxy(config: CniConfig, sources: PolicySources, hasIpv4:
   const proxy = hasIpv4 ? dnsProxyAddress : dnsProxyAddress6
   const { nameservers } = fieldsOf(config.dns)
   const servers = [nameservers ?? []].flat()
-  const isOnlyProxy = servers.every((one) => one === proxy)
+  const isOnlyProxy = servers.every((server) => server === proxy)
   // A stored list can get a name at any time.
   const hasNames = name !== undefined || egress?.some(isReference) === true
   // An attachment without IPv4 keeps the DNS servers that its list allows by address.

@@ -48,12 +48,12 @@ export async function claimPorts<Request extends PortMapping>(
   const holders = attachmentsBeside(store, endpoint).filter((one) =>
     wanted.some((request) => holds(one, request)),
   )
-  const yielding = holders.filter((one) => isRouted(store, endpoint) && !isRouted(store, one))
+  const yielding = holders.filter((holder) => isRouted(store, endpoint) && !isRouted(store, holder))
   if (yielding.length > 0)
     await store.transact((draft) => {
       for (const { id } of yielding) publish(draft, id, [])
     })
-  const keeping = holders.filter((one) => !yielding.includes(one))
+  const keeping = holders.filter((holder) => !yielding.includes(holder))
   return wanted.filter((request) => !keeping.some((one) => holds(one, request)))
 }
 
@@ -61,7 +61,8 @@ export async function claimPorts<Request extends PortMapping>(
 export function handOverPorts(draft: Draft, links: Links, id: string): void {
   const endpoint = draft.get('endpoint', id)
   if (endpoint === undefined || endpoint.publications.length === 0) return
-  const rank = (one: Endpoint) => (isRouted(draft, one) ? metricOf(links, one) : 2 ** 32)
+  const rank = (endpoint: Endpoint) =>
+    isRouted(draft, endpoint) ? metricOf(links, endpoint) : 2 ** 32
   const [heir] = attachmentsBeside(draft, endpoint).toSorted((a, b) => rank(a) - rank(b))
   if (heir === undefined) return
   publish(draft, id, [])

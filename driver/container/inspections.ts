@@ -73,7 +73,7 @@ export class Inspections {
 
   /** Inspects the containers whose name or endpoints have changed. The wait is bounded. Never rejects. */
   async update(containers: readonly DockerContainer[]): Promise<void> {
-    const ids = containers.filter((one) => this.#isOutdated(one)).map(({ id }) => id)
+    const ids = containers.filter((container) => this.#isOutdated(container)).map(({ id }) => id)
     await this.#load(ids)
   }
 
@@ -131,7 +131,7 @@ export class Inspections {
   #isOutdated({ id, name, endpoints }: DockerContainer): boolean {
     const inspection = this.#entries.get(id)?.inspection
     if (inspection === undefined) return true
-    const listed = new Set(endpoints.map((one) => one.id))
+    const listed = new Set(endpoints.map((endpoint) => endpoint.id))
     const inspected = inspection.networks.flatMap(({ endpoint }) => endpoint || [])
     const unlisted = inspected.filter((one) => !listed.has(one))
     // An endpoint that is missing from a listing may still exist.

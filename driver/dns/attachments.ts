@@ -206,7 +206,7 @@ function tableOf({ byBridge }: Directory, own: readonly Member[]): NameTable {
   for (const bridge of new Set(own.map((one) => one.bridge)))
     for (const { endpoint, names } of byBridge.get(bridge)?.slice(0, limits.containers) ?? []) {
       const addresses = addressesOfEndpoint(endpoint)
-      for (const name of new Set(names.map((one) => one.toLowerCase())))
+      for (const name of new Set(names.map((name) => name.toLowerCase())))
         for (const key of [name, `${name}.${podmanDomain}`])
           table.set(key, [...(table.get(key) ?? []), ...addresses])
     }

@@ -118,9 +118,11 @@ export class EngineDns {
     // A network has only its name in the file until the container has first joined it.
     const areNamed = store
       .list('network')
-      .filter((one) => one.internal && one.host === host && one.cni === undefined)
+      .filter((network) => network.internal && network.host === host && network.cni === undefined)
       .every(({ id }) => docker.names.has(id))
-    return networks.some((one) => (one.id !== '' || areNamed) && !this.#findInternal(one))
+    return networks.some(
+      (network) => (network.id !== '' || areNamed) && !this.#findInternal(network),
+    )
   }
 
   #findInternal({ id, name }: Attachment): Network | undefined {
@@ -128,8 +130,9 @@ export class EngineDns {
     return store
       .list('network')
       .find(
-        (one) =>
-          one.internal && (one.id === id || one.id === name || docker.names.get(one.id) === name),
+        (network) =>
+          network.internal &&
+          (network.id === id || network.id === name || docker.names.get(network.id) === name),
       )
   }
 

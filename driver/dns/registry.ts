@@ -51,10 +51,11 @@ function isEngineNetwork(network: Network | undefined): network is Network {
 
 /** Returns this host's networks whose bridge is also used by another host. */
 export function sharedNetworks({ store, host }: HostContext): readonly Network[] {
-  const isElsewhere = (one: Network) => isEngineNetwork(one) && (one.host ?? host) !== host
+  const isElsewhere = (network: Network) =>
+    isEngineNetwork(network) && (network.host ?? host) !== host
   return store
     .list('network')
-    .filter((one) => one.host === host && isEngineNetwork(one))
+    .filter((network) => network.host === host && isEngineNetwork(network))
     .filter(({ bridge }) =>
       marked(store, 'network', deviceMark('bridge', bridge)).some(isElsewhere),
     )
@@ -64,7 +65,9 @@ export function sharedNetworks({ store, host }: HostContext): readonly Network[]
 export function attachableNetworks({ store, host }: HostContext): readonly Network[] {
   // The first host of a cluster is in a tunnel zone. A joining host needs its names to describe a conflict.
   if (store.list('host').length < 2 && store.list('zoneMember').length === 0) return []
-  return store.list('network').filter((one) => isEngineNetwork(one) && one.host === host)
+  return store
+    .list('network')
+    .filter((network) => isEngineNetwork(network) && network.host === host)
 }
 
 /** A container on another host. `names` are those that lead to it first. */
@@ -133,7 +136,10 @@ export function policyNetworks({ store, host }: HostContext): readonly Network[]
   return store
     .list('network')
     .filter(
-      (one) => one.cni === undefined && (one.host ?? host) === host && isNearPolicy(store, one),
+      (network) =>
+        network.cni === undefined &&
+        (network.host ?? host) === host &&
+        isNearPolicy(store, network),
     )
 }
 
@@ -224,9 +230,12 @@ export async function writeNames(
   for (const id of new Set([...detailed, ...others.map((one) => one.id)]))
     want(id, [networkNames.get(id) ?? ''])
   for (const { networks, service } of containers)
-    for (const one of networks)
-      if (needsAliases(one.id, one.endpoint) && store.get('endpoint', one.endpoint) !== undefined)
-        want(one.endpoint, withServiceAliases(store, one.id, one.names), service)
+    for (const network of networks)
+      if (
+        needsAliases(network.id, network.endpoint) &&
+        store.get('endpoint', network.endpoint) !== undefined
+      )
+        want(network.endpoint, withServiceAliases(store, network.id, network.names), service)
   // Swarm containers and networks joined only by a router are included, because traces and flows show names.
   for (const container of store.list('host').length > 1 ? listed : [])
     for (const { id, network } of container.endpoints)
@@ -235,7 +244,7 @@ export async function writeNames(
   // An earlier version may have deleted an object without deleting its names.
   const orphaned = store
     .list('dockerName')
-    .filter((one) => one.host === host && !isNamed(store, one.id))
+    .filter((name) => name.host === host && !isNamed(store, name.id))
     .map(({ id }) => id)
   while (wanted.length + orphaned.length > 0) {
     const values = wanted.splice(0, limits.written)

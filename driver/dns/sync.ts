@@ -170,21 +170,23 @@ export class NameSync {
     ]
     if (!needed.every(isNamed)) await docker.refresh()
     const listed = docker.containers ?? []
-    const isOn = (ids: ReadonlySet<string>) => (one: DockerContainer) =>
-      one.endpoints.some(({ network }) => ids.has(network))
+    const isOn = (ids: ReadonlySet<string>) => (container: DockerContainer) =>
+      container.endpoints.some(({ network }) => ids.has(network))
     const members = listed.filter(isOn(new Set(shared.map(({ id }) => id))))
     // The local engine also resolves names on the members' other networks, except on the default bridge.
     const networks = new Set(
       members.flatMap(({ endpoints }) =>
-        endpoints.filter((one) => one.networkName !== 'bridge').map(({ network }) => network),
+        endpoints
+          .filter((endpoint) => endpoint.networkName !== 'bridge')
+          .map(({ network }) => network),
       ),
     )
     for (const { id } of policyNetworks({ store, host })) networks.add(id)
     // An endpoint that is missing from a listing may still exist, so a container stays needed while it runs.
-    const isNeeded = (one: DockerContainer) =>
-      this.#known.has(one.id) ||
-      isOn(networks)(one) ||
-      one.endpoints.some(({ id }) => hasAliases(store, id))
+    const isNeeded = (container: DockerContainer) =>
+      this.#known.has(container.id) ||
+      isOn(networks)(container) ||
+      container.endpoints.some(({ id }) => hasAliases(store, id))
     const wanted = listed.filter(isNeeded)
     await containers.inspections.update(wanted)
     const describedOf = (id: string) => {
@@ -217,7 +219,7 @@ export class NameSync {
       const keepsOthers =
         context.store.problem !== undefined ||
         this.#isUnknown(id) ||
-        endpoints.some((one) => isMissing(one.id))
+        endpoints.some((endpoint) => isMissing(endpoint.id))
       if (isMember || keepsOthers) written.add(id)
       if (!this.#updateFile(files, context, container, remote, keepsOthers)) isComplete = false
       await setImmediate()
@@ -306,7 +308,9 @@ export class NameSync {
     sandboxes: Sandboxes,
     { id, endpoints }: DockerContainer,
   ): NameServer | undefined {
-    const [sandbox] = endpoints.flatMap((one) => store.get('endpoint', one.id)?.sandbox ?? [])
+    const [sandbox] = endpoints.flatMap(
+      (endpoint) => store.get('endpoint', endpoint.id)?.sandbox ?? [],
+    )
     const known = this.#servers.get(id)
     if (sandbox === undefined || sandbox === known?.sandbox) return known
     known?.close()
@@ -325,11 +329,11 @@ export class NameSync {
       const found = new Set<string>()
       const moved = new Set(entries.flatMap(({ takenNames }) => takenNames))
       for (const container of [self, ...this.#described()])
-        for (const one of container.networks)
-          if (networks.has(one.id))
+        for (const network of container.networks)
+          if (networks.has(network.id))
             // A replaced container may listen on the address of its own name.
-            for (const name of one.names.filter((own) => container === self || !moved.has(own)))
-              found.add(name.toLowerCase()).add(`${name}.${one.name}`.toLowerCase())
+            for (const name of network.names.filter((own) => container === self || !moved.has(own)))
+              found.add(name.toLowerCase()).add(`${name}.${network.name}`.toLowerCase())
       return found
     }
     // Most containers have no remote names to test.
@@ -369,7 +373,7 @@ function nameTableOf(
     const own = new Map<string, string[]>()
     const entries = entriesFor(context, { ...container, networks: [network] }, remote)
     for (const { address, [field]: names } of entries.slice(0, limits.entries))
-      for (const name of names.flatMap((one) => [one, `${one}.${network.name}`]))
+      for (const name of names.flatMap((name) => [name, `${name}.${network.name}`]))
         own.set(name.toLowerCase(), [...(own.get(name.toLowerCase()) ?? []), address])
     for (const [name, addresses] of own)
       if (!table.has(name) && !isTaken(name)) table.set(name, addresses)

@@ -231,7 +231,10 @@ function describeTask({ ID, DesiredState, Status, NetworksAttachments }: Task): 
   const running = Status?.State === 'running'
   const ending = DesiredState !== 'running'
   const addresses = (NetworksAttachments ?? []).flatMap(({ Network, Addresses }) =>
-    (Addresses ?? []).map((one) => ({ network: Network?.ID ?? '', address: withoutPrefix(one) })),
+    (Addresses ?? []).map((address) => ({
+      network: Network?.ID ?? '',
+      address: withoutPrefix(address),
+    })),
   )
   return { id: ID, running, ending, addresses }
 }

@@ -393,8 +393,8 @@ function describeContainer(container: Dockerode.ContainerInfo): DockerContainer 
     image: ImageID,
     createdMs: Created * 1000,
     ...(/\((health: starting|unhealthy)\)/.test(container.Status) && { isUnready: true }),
-    published: (Ports ?? []).flatMap((one) =>
-      one.PublicPort ? `${one.PrivatePort}/${one.Type}` : [],
+    published: (Ports ?? []).flatMap((port) =>
+      port.PublicPort ? `${port.PrivatePort}/${port.Type}` : [],
     ),
     endpoints: Object.entries(NetworkSettings?.Networks ?? {}).flatMap(([networkName, one]) => {
       const { EndpointID: id, NetworkID: network } = one

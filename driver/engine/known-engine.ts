@@ -56,11 +56,11 @@ export function localObjects({ store, host }: Pick<DriverState, 'store' | 'host'
   const all = store.list('network')
   const networks = all.filter(({ cni }) => cni === undefined)
   const cniPools = new Set(all.flatMap(({ cni }) => cni?.pools ?? []))
-  const addresses = store.list('address').filter((one) => (one.host ?? host) === host)
+  const addresses = store.list('address').filter((address) => (address.host ?? host) === host)
   const used = new Set(addresses.map(({ pool }) => pool))
   return {
-    local: networks.filter((one) => one.swarm !== true && (one.host ?? host) === host),
-    swarm: networks.filter((one) => one.swarm === true),
+    local: networks.filter((network) => network.swarm !== true && (network.host ?? host) === host),
+    swarm: networks.filter((network) => network.swarm === true),
     endpoints: referrers(store, 'endpoint', 'host', host).filter(({ cni }) => cni === undefined),
     pools: store.list('pool').filter(({ id }) => used.has(id) && !cniPools.has(id)),
   }

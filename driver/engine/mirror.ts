@@ -170,7 +170,7 @@ export class DockerMirror {
   /** Returns whether Docker lists a network with this driver. */
   isOwnNetwork(id: string): boolean {
     const { driver } = this.#dependencies
-    return this.networks.some((one) => one.id === id && isDriver(one.driver, driver))
+    return this.networks.some((network) => network.id === id && isDriver(network.driver, driver))
   }
 
   /** Whether Docker has responded to this agent. At boot, it starts containers before it serves requests. */
@@ -409,11 +409,13 @@ function withContainers(
   containers: readonly DockerContainer[],
 ): readonly DockerNetwork[] {
   const attached = groupBy(
-    containers.flatMap(({ name, endpoints }) => endpoints.map((one) => ({ ...one, name }))),
+    containers.flatMap(({ name, endpoints }) =>
+      endpoints.map((endpoint) => ({ ...endpoint, name })),
+    ),
     ({ network }) => network,
   )
   return networks.map((network) => {
-    const endpoints = new Map(network.endpoints.map((one) => [one.id, one]))
+    const endpoints = new Map(network.endpoints.map((endpoint) => [endpoint.id, endpoint]))
     for (const { id, name, addresses } of attached.get(network.id) ?? [])
       endpoints.set(id, { id, addresses, ...endpoints.get(id), container: name })
     return { ...network, endpoints: [...endpoints.values()] }

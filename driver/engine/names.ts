@@ -44,8 +44,8 @@ export class NameTable {
     const ofEndpoints = new Map<string, string>()
     for (const { id, name, endpoints } of networks) {
       ofNetworks.set(id, name)
-      for (const one of endpoints)
-        if (one.container !== one.id) ofEndpoints.set(one.id, one.container)
+      for (const endpoint of endpoints)
+        if (endpoint.container !== endpoint.id) ofEndpoints.set(endpoint.id, endpoint.container)
     }
     for (const { name, endpoints } of containers)
       for (const { id, network, networkName } of endpoints) {

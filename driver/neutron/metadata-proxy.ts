@@ -80,7 +80,7 @@ function identify(
   secret: string,
 ): Record<string, string> | undefined {
   const { tunnelKey, index } = aliasOf(socket)
-  const id = reader.list('binding').find((one) => one.tunnelKey === tunnelKey)?.id ?? ''
+  const id = reader.list('binding').find((binding) => binding.tunnelKey === tunnelKey)?.id ?? ''
   const port = reader.get('port', id)
   const address = port?.kind === 'bridge' ? port.stations?.[0]?.addresses[index] : undefined
   const given = reader.get('neutron', recordId('ports', id))?.given

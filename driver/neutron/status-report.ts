@@ -40,7 +40,12 @@ export function collectStatusReport(reader: Reader): StatusReport {
     if (active === undefined || record.given?.status === status) return []
     return [{ resource: record.resource, id: neutronIdOf(record), status } as const]
   })
-  const wanted = new Map(containersOf(reader).map((one) => [`${one.network} ${one.address}`, one]))
+  const wanted = new Map(
+    containersOf(reader).map((container) => [
+      `${container.network} ${container.address}`,
+      container,
+    ]),
+  )
   const release: string[] = []
   for (const record of records) {
     const port = objectOf('ports', record)

@@ -128,7 +128,7 @@ export class Writer {
   /** Deletes an object. The transaction fails if an operator's object still refers to it. */
   #remove(name: string): void {
     const [kindName, id = ''] = name.split('/')
-    const kind = kinds.find((one) => one === kindName)
+    const kind = kinds.find((kind) => kind === kindName)
     if (kind === 'chain') this.#putRules(id, [])
     if (kind === 'port') this.#delete('binding', id)
     if (kind !== undefined) this.#delete(kind, id)

@@ -69,11 +69,13 @@ export async function publishPorts(
       await clearPorts(context, wanted)
       const placed = placeRequests(store, endpoint, wanted, hasOtherGateway6)
       for (const request of placed.unserved) handleUnserved(context, endpoint, request)
-      const reserve = async (one: PortMapping) =>
-        isBoundByRuntime ? undefined : ports.reserve(one)
-      const defers = placed.requests.map((one) => mustDeferIpv6(context.links, endpoint, one))
-      const requests = placed.requests.map((one, at) =>
-        defers[at] ? { ...one, hostAddress: everyIpv4 } : one,
+      const reserve = async (mapping: PortMapping) =>
+        isBoundByRuntime ? undefined : ports.reserve(mapping)
+      const defers = placed.requests.map((request) =>
+        mustDeferIpv6(context.links, endpoint, request),
+      )
+      const requests = placed.requests.map((request, at) =>
+        defers[at] ? { ...request, hostAddress: everyIpv4 } : request,
       )
       const chosen = await chooseMappings(store, endpoint, requests, reserve)
       ports.deferIpv6(
@@ -113,7 +115,7 @@ function mustDeferIpv6(links: Links, endpoint: Endpoint, request: PortRequest): 
       ({ interface: name, cidr }) =>
         !cidr.startsWith('fe80:') && links.find(name)?.kind === 'bridge',
     )
-    .some(({ interface: name }) => !links.addresses().some((one) => one.interface === name))
+    .some(({ interface: name }) => !links.addresses().some((address) => address.interface === name))
 }
 
 /**

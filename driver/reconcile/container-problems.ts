@@ -45,7 +45,9 @@ function findNetworkProblems(
   const holders = new Map(
     running
       .filter((endpoint) => store.get('endpoint', endpoint.id) !== undefined)
-      .flatMap(({ container, addresses }) => addresses.map((one) => [one, container] as const)),
+      .flatMap(({ container, addresses }) =>
+        addresses.map((address) => [address, container] as const),
+      ),
   )
   const missing = endpoints.flatMap(({ id, container, addresses }): Symptom[] => {
     const reason = uninspected?.get(id)
@@ -70,7 +72,7 @@ function findNetworkProblems(
       ]
     if (store.get('endpoint', id) !== undefined) return []
     // The store has only one endpoint for an address, so the other container has lost its endpoint.
-    const address = addresses.find((one) => holders.has(one))
+    const address = addresses.find((address) => holders.has(address))
     if (address === undefined)
       return [{ id, problem: { code: 'container-endpoint-missing', container, network } }]
     const other = `container ${holders.get(address)}`
@@ -118,7 +120,10 @@ function findUnpublished({ store }: Snapshot, running: RunningContainer): Sympto
   if (first === undefined || own.some((endpoint) => endpoint.interface === undefined)) return []
   if (networks.some(({ gatewayMode }) => gatewayMode === 'docker')) return []
   const ports = (config?.bindings ?? [])
-    .filter((one) => !published.includes(`${one.port}/${one.protocol}`) && !isServed(own, one))
+    .filter(
+      (binding) =>
+        !published.includes(`${binding.port}/${binding.protocol}`) && !isServed(own, binding),
+    )
     .map(formatBinding)
   if (ports.length === 0) return []
   const isInternal = networks.every(({ internal }) => internal)

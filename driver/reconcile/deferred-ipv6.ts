@@ -13,7 +13,7 @@ import { portSelectionKey, retainPublishedPorts } from '../plugin/ports.ts'
 export function followDeferredIpv6(scope: Scope, state: DriverState, docker: DockerMirror): void {
   const { store, ports, locks } = state
   const isRunning = (id: string) =>
-    docker.containers?.some(({ endpoints }) => endpoints.some((one) => one.id === id))
+    docker.containers?.some(({ endpoints }) => endpoints.some((endpoint) => endpoint.id === id))
   scope.loop({
     name: 'host-port-ipv6',
     hasCooldown: false,

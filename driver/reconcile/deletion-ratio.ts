@@ -15,7 +15,9 @@ export function shareOfDocker(snapshot: Snapshot, findings: readonly Finding[]):
     endpoints: referrers(store, 'endpoint', 'host', host)
       .filter((one) => one.cni === undefined)
       .filter((one) => attached.has(one.interface ?? '')).length,
-    pools: new Set(store.list('address').flatMap((one) => (one.gateway ? [] : one.pool))).size,
+    pools: new Set(
+      store.list('address').flatMap((address) => (address.gateway ? [] : address.pool)),
+    ).size,
   }
   const goneOf = (kind: Finding['kind']) => {
     const isCounted = (one: Finding) => one.inUse === true || one.kind === 'network'

@@ -25,12 +25,12 @@ function isFull({ store }: Snapshot, network: DockerNetwork): boolean {
   // Docker lists only the endpoints on this host.
   const stored = store
     .list('endpoint')
-    .filter((one) => store.get('network', one.network)?.bridge === bridge)
+    .filter((endpoint) => store.get('network', endpoint.network)?.bridge === bridge)
     .map(({ address = '' }) => addressOf(address))
   const texts = [
     ...gateways,
     ...network.reserved,
-    ...network.endpoints.flatMap((one) => one.addresses),
+    ...network.endpoints.flatMap((endpoint) => endpoint.addresses),
     ...stored,
   ]
   const used = [...new Set(texts)].flatMap((text) => parseAddress(text) ?? [])

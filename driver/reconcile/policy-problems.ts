@@ -84,6 +84,8 @@ export function findForeignProblems(
   const given = networks?.find(({ endpoint }) => endpoint === id)?.options ?? {}
   const options = Object.keys(given).filter((key) => key.startsWith('org.midonet.'))
   if (options.length > 0) return [{ code: 'options-ignored', container, network, options }]
-  const isRestricted = endpoints.some((one) => isEnforced(reader.get('endpoint', one.id)?.policy))
+  const isRestricted = endpoints.some((endpoint) =>
+    isEnforced(reader.get('endpoint', endpoint.id)?.policy),
+  )
   return isRestricted ? [{ code: 'policy-bypassed', container, network }] : []
 }

@@ -55,7 +55,9 @@ function syncSubnets(context: Context): void {
 
 /** Docker does not compare IPv6 subnets with the host's routes. */
 function localSubnets({ host }: Context, networks: readonly Network[]): ReadonlySet<string> {
-  const local = networks.filter((one) => one.swarm !== true && (one.host ?? host) === host)
+  const local = networks.filter(
+    (network) => network.swarm !== true && (network.host ?? host) === host,
+  )
   return new Set(local.flatMap(({ subnets }) => subnets.map(({ subnet }) => subnet)))
 }
 

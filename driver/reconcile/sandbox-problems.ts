@@ -20,15 +20,15 @@ export async function findSandboxProblems(
   const holders = new Map(
     store
       .list('endpoint')
-      .flatMap((one) =>
-        addressesOfEndpoint(one).map((address) => [keyOf(store, one, address), one]),
+      .flatMap((endpoint) =>
+        addressesOfEndpoint(endpoint).map((address) => [keyOf(store, endpoint, address), endpoint]),
       ),
   )
   const symptoms: Symptom[] = []
   for (const { id, name: container, config, endpoints } of containers) {
     if (config?.usesKernelStack !== true || !isDue(id)) continue
     // The exceptions to source validation exist for containers that manage their addresses themselves.
-    const own = endpoints.flatMap((one) => store.get('endpoint', one.id) ?? [])
+    const own = endpoints.flatMap((endpoint) => store.get('endpoint', endpoint.id) ?? [])
     if (own.some(({ allowedAddresses }) => allowedAddresses !== undefined)) continue
     const path = own.find(({ sandbox }) => sandbox !== undefined)?.sandbox
     let state: ReturnType<ReadSandbox> | undefined
@@ -78,9 +78,10 @@ function problemOf(
   if (address === undefined) return undefined
   if (!state.interfaces.some(({ addresses }) => addresses.includes(address)))
     return { code: 'container-address-missing', container, address }
-  for (const one of own.addresses) {
-    const other = holderOf(endpoint, one)
-    if (other !== undefined) return { code: 'address-duplicate', container, address: one, other }
+  for (const address of own.addresses) {
+    const other = holderOf(endpoint, address)
+    if (other !== undefined)
+      return { code: 'address-duplicate', container, address: address, other }
   }
   const network = store.get('network', endpoint.network)
   if (network?.gatewayMode !== 'virtual' || network.internal) return undefined

@@ -83,19 +83,19 @@ function changedDefaults(reader: Reader, { host, defaultEgress }: State): readon
 function findProblems({ store, host, defaultEgress }: State, names: Names): readonly Problem[] {
   if (defaultEgress === undefined && store.list('policyList').length === 0) return []
   const endpoints = referrers(store, 'endpoint', 'host', host)
-  const unusable = endpoints.flatMap((one) =>
-    expansionOf(store, one).failures.map(
+  const unusable = endpoints.flatMap((endpoint) =>
+    expansionOf(store, endpoint).failures.map(
       (failure): Problem => ({
         code: 'stored-list-unusable',
-        container: displayName(one.id, names),
+        container: displayName(endpoint.id, names),
         ...failure,
       }),
     ),
   )
   if (defaultEgress === undefined) return unusable
-  const found = endpoints.flatMap((one) => {
-    const gap = gapOf(store, one, defaultEgress)
-    return gap === undefined ? [] : { gap, container: displayName(one.id, names) }
+  const found = endpoints.flatMap((endpoint) => {
+    const gap = gapOf(store, endpoint, defaultEgress)
+    return gap === undefined ? [] : { gap, container: displayName(endpoint.id, names) }
   })
   const unenforced = [...new Set(found.map(({ gap }) => gap))].map((gap): Problem => {
     const all = found.filter((one) => one.gap === gap)

@@ -34,7 +34,8 @@ export function poolConflicts(sides: Sides): readonly string[] {
 /** Returns the conflicts of the host's stored lists. A join must not change what a running container may reach. */
 export function listConflicts({ cluster, own }: Sides): readonly string[] {
   const isUsed =
-    own.list('policyList').length > 0 || own.list('endpoint').some((one) => one.writtenPolicy)
+    own.list('policyList').length > 0 ||
+    own.list('endpoint').some((endpoint) => endpoint.writtenPolicy)
   const older = isUsed ? hostsBefore(cluster, storedListFormat).join(', ') : ''
   if (older !== '')
     return [
@@ -136,9 +137,11 @@ function nameTaken(own: Reader, { kind, id }: Entry, name: string): string {
   const word = name.includes(' ') ? id : name
   const rename = `midonet cli -e '${kind} ${word} set name NEW-NAME'`
   if (kind === 'chain') {
-    const members = own.list('endpoint').filter((one) => one.securityGroups?.includes(name))
+    const members = own
+      .list('endpoint')
+      .filter((endpoint) => endpoint.securityGroups?.includes(name))
     if (members.length === 0) return `${what}; rename it on this host with: ${rename}`
-    const names = members.map((one) => label(own, 'endpoint', one.id)).join(', ')
+    const names = members.map((member) => label(own, 'endpoint', member.id)).join(', ')
     return (
       `this host and the cluster each have a different security group named ${name}; ` +
       `stop its members on this host (${names}), and rename it with: ${rename}`

@@ -92,8 +92,9 @@ async function planOf(cluster: Store, live: Reader, hostId: string): Promise<Pla
   // Names come last, because storing them fills the peer groups.
   const names = entries.filter(({ kind }) => kind === 'dockerName')
   // The host's address inside WireGuard may be taken in the cluster. Its agent then chooses another one.
-  const isInner = (one: Entry) => one.kind === 'zoneMember' && one.value.zone === encryptedZone
-  const others = entries.filter((one) => one.kind !== 'dockerName' && !isInner(one))
+  const isInner = (entry: Entry) =>
+    entry.kind === 'zoneMember' && entry.value.zone === encryptedZone
+  const others = entries.filter((entry) => entry.kind !== 'dockerName' && !isInner(entry))
   const units = [
     ...orderUnits(others, cluster.changesMax ?? Infinity),
     ...[...names, ...namesAround(cluster, own)].map((entry) => [entry]),

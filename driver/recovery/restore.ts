@@ -150,7 +150,7 @@ export function membershipOf(
 function overlap(a: Network, b: Network): boolean {
   const subnetsOf = ({ subnets, subnets6 }: Network) =>
     [...subnets, ...subnets6].map(({ subnet }) => subnet)
-  return subnetsOf(a).some((one) => subnetsOf(b).some((other) => cidrsOverlap(one, other)))
+  return subnetsOf(a).some((subnet) => subnetsOf(b).some((other) => cidrsOverlap(subnet, other)))
 }
 
 /** Creates a newer network on the restored devices, as Docker's request would. */
@@ -238,7 +238,9 @@ function keepAllocations(draft: Draft, current: Reader, dropped: readonly Endpoi
   const released = addressesOf(dropped)
   const used = addressesOf(draft.list('endpoint'))
   for (const { id, space, subnet } of draft.list('pool'))
-    if (current.list('pool').some((one) => one.space === space && cidrsOverlap(one.subnet, subnet)))
+    if (
+      current.list('pool').some((pool) => pool.space === space && cidrsOverlap(pool.subnet, subnet))
+    )
       draft.delete('pool', id)
   copy(draft, 'pool', current.list('pool'))
   for (const { id, pool, address } of draft.list('address'))

@@ -81,7 +81,9 @@ export function writeBackSteps(plan: WriteBackPlan): readonly Step[] {
   ) => values.map((value): Step => ({ kind, id: value.id, run: (to) => write(to, plan, value) }))
   const endpoints = referrers(replica, 'endpoint', 'host', host)
   const used = new Set(endpoints.map(({ network }) => network))
-  const networks = replica.list('network').filter((one) => one.host === host || used.has(one.id))
+  const networks = replica
+    .list('network')
+    .filter((network) => network.host === host || used.has(network.id))
   const { pools, addresses } = allocationsOf(plan, networks, endpoints)
   const records = [...replica.holders(referenceMark('host', host))].filter(isRecord)
   const proxies = referrers(replica, 'binding', 'host', host).filter(({ id }) =>
@@ -165,7 +167,7 @@ function allocationsOf(
     .flatMap(({ gateway }) => addressesOf(replica, { address: gateway }))
   const addresses = new Set([
     ...gateways,
-    ...replica.list('address').filter((one) => one.host === host),
+    ...replica.list('address').filter((address) => address.host === host),
     ...endpoints
       .filter(({ network }) => replica.get('network', network)?.swarm === true)
       .flatMap((endpoint) => addressesOf(replica, endpoint)),
@@ -317,7 +319,7 @@ function writeBinding(draft: Draft, { replica }: WriteBackPlan, id: string): voi
   const binding = replica.get('binding', id)
   if (binding === undefined) return
   const { tunnelKey = 0, ...keyless } = binding
-  const isTaken = [...draft.holders(tunnelKeyMark(tunnelKey))].some((one) => one.id !== id)
+  const isTaken = [...draft.holders(tunnelKeyMark(tunnelKey))].some((holder) => holder.id !== id)
   draft.delete('binding', id)
   bindPort(draft, isTaken ? keyless : binding)
 }

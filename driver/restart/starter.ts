@@ -18,8 +18,8 @@ import type { StoppedContainer } from '../engine/docker.ts'
 import type { DockerEvent } from '../engine/docker-events.ts'
 import { type DockerMirror, dockerProblem } from '../engine/mirror.ts'
 import type { TimedCall } from '../plugin/server.ts'
+import { type RestartDecision, RestartDecisions } from './decisions.ts'
 import { type FailedStart, isWanted, readFailedStart } from './failed-start.ts'
-import { type Verdict, Verdicts } from './verdicts.ts'
 
 /** The limits of the starter. */
 export const limits = {
@@ -61,7 +61,7 @@ interface Down {
 export class Starter {
   readonly #scope: Scope
   readonly #dependencies: StarterDependencies
-  readonly #verdicts: Verdicts
+  readonly #decisions: RestartDecisions
   readonly #loop: Loop
   readonly #down = new Map<string, Down>()
   /** The containers that the next pass inspects. */
@@ -72,7 +72,7 @@ export class Starter {
     const { docker, driverCalls, file } = dependencies
     this.#scope = scope
     this.#dependencies = dependencies
-    this.#verdicts = new Verdicts(scope, file)
+    this.#decisions = new RestartDecisions(scope, file)
     this.#loop = scope.loop({
       name: 'failed-starts',
       triggers: [
@@ -91,7 +91,7 @@ export class Starter {
   #noteEvent({ type, action, id }: DockerEvent): boolean {
     if (type === 'any') this.#mustSearch = true
     else if (type !== 'container' || id === undefined) return false
-    else if (this.#verdicts.get(id) !== undefined) this.#suspects.add(id)
+    else if (this.#decisions.get(id) !== undefined) this.#suspects.add(id)
     // The restart of a container fails without a call if it needs the namespace of one that is down.
     else if (action === 'die' && this.#down.size > 0) this.#suspects.add(id)
     else return false
@@ -131,7 +131,7 @@ export class Starter {
     try {
       const stopped = docker.isExpected() ? await docker.client.stopped() : []
       for (const one of stopped) if (this.#mayUseDriver(one)) this.#suspects.add(one.id)
-      for (const id of this.#verdicts.ids) this.#suspects.add(id)
+      for (const id of this.#decisions.ids) this.#suspects.add(id)
     } catch (error) {
       this.#mustSearch = true
       throw error
@@ -189,7 +189,7 @@ export class Starter {
     if (action !== undefined) this.#decide(failed, action)
   }
 
-  #firstAction(failed: FailedStart): Verdict['action'] | undefined {
+  #firstAction(failed: FailedStart): RestartDecision['action'] | undefined {
     const { cause, owner = '' } = failed
     if (cause === 'foreign' || (cause === 'owner' && !this.#down.has(owner))) return undefined
     if (cause !== 'permanent') return isWanted(failed) ? 'start' : 'report-briefly'
@@ -197,10 +197,10 @@ export class Starter {
     return isWanted(failed) ? 'report' : undefined
   }
 
-  #decide(failed: FailedStart, action: Verdict['action']): void {
+  #decide(failed: FailedStart, action: RestartDecision['action']): void {
     const { id } = failed
     const down = this.#down.get(id)
-    this.#verdicts.set(failed, action)
+    this.#decisions.set(failed, action)
     if (action === 'ignore') this.#down.delete(id)
     else if (down !== undefined) down.failed = failed
     else this.#down.set(id, { failed, sinceMs: this.#scope.clock.now(), attempts: 0, nextMs: 0 })
@@ -208,12 +208,12 @@ export class Starter {
 
   #forget(id: string): void {
     this.#down.delete(id)
-    this.#verdicts.delete(id)
+    this.#decisions.delete(id)
   }
 
-  #actionOf({ id, startedAt }: FailedStart): Verdict['action'] | undefined {
-    const verdict = this.#verdicts.get(id)
-    return verdict?.startedAt === startedAt ? verdict.action : undefined
+  #actionOf({ id, startedAt }: FailedStart): RestartDecision['action'] | undefined {
+    const decision = this.#decisions.get(id)
+    return decision?.startedAt === startedAt ? decision.action : undefined
   }
 
   #isPending({ failed, attempts }: Down): boolean {
@@ -267,7 +267,10 @@ export class Starter {
 }
 
 /** Returns the action for a container that has not run since the last decision. Its policy may have changed. */
-function nextAction(failed: FailedStart, before: Verdict['action']): Verdict['action'] {
+function nextAction(
+  failed: FailedStart,
+  before: RestartDecision['action'],
+): RestartDecision['action'] {
   if (failed.cause === 'temporary' && isWanted(failed)) return 'start'
   // Docker does not record `docker stop` for a container that is down, so a user removes the policy instead.
   return before !== 'report-briefly' && failed.policy === 'no' ? 'ignore' : before

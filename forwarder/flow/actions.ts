@@ -65,7 +65,9 @@ export function branches(actions: readonly Action[]): readonly (readonly Action[
 
 /** Returns whether a list contains a recirculation. */
 export function recirculates(actions: readonly Action[]): boolean {
-  return actions.some((one) => one.kind === 'recirculate' || innerActions(one).some(recirculates))
+  return actions.some(
+    (action) => action.kind === 'recirculate' || innerActions(action).some(recirculates),
+  )
 }
 
 /** Returns the length of the longest IP packet after segmentation offload. */

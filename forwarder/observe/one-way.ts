@@ -74,7 +74,7 @@ export function tupleOf(key: FlowKey): Tuple {
 function applyReplyChecks(result: TraceResult, sim: Simulation): TraceResult {
   const failed = sim.actions
     .slice(0, sim.actionCount)
-    .filter((one) => one.kind === 'checkReply')
+    .filter((action) => action.kind === 'checkReply')
     .findIndex(({ zone, mark }) => sim.isTrackedReply?.(zone, mark) !== true)
   if (failed < 0) return result
   const end = result.typedSteps.flatMap(({ code }, at) => (code === 'replies-only' ? at : []))[

@@ -141,7 +141,7 @@ export function completeRoundTrip(
 }
 
 function otherMembersOf({ balancers }: VirtualTopology, { steps }: Simulation): readonly string[] {
-  const step = steps?.find((one) => one.code === 'balance-new')
+  const step = steps?.find((step) => step.code === 'balance-new')
   const vip = step && balancers.vip(step.vip.id)
   // A sticky VIP sends all connections of a client to the same member.
   if (vip === undefined || vip.isSticky) return []
@@ -149,7 +149,9 @@ function otherMembersOf({ balancers }: VirtualTopology, { steps }: Simulation): 
 }
 
 function trackedZones({ actions, actionCount }: Simulation): readonly number[] {
-  return actions.slice(0, actionCount).flatMap((one) => (one.kind === 'track' ? [one.zone] : []))
+  return actions
+    .slice(0, actionCount)
+    .flatMap((action) => (action.kind === 'track' ? [action.zone] : []))
 }
 
 function entriesLeftBy({ effects }: Simulation): readonly StateEntry[] {

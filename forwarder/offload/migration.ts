@@ -190,8 +190,8 @@ export class Migration {
     // The packet may reach the datapath's translation only after one in flow state.
     if (topology.state.size > 0) {
       simulate(topology, key, this.#sim)
-      for (const one of this.#sim.sources)
-        if (one instanceof StateEntry && one.place >= 0) frames.push(...framesAround(one))
+      for (const source of this.#sim.sources)
+        if (source instanceof StateEntry && source.place >= 0) frames.push(...framesAround(source))
     }
     return entriesOf(findTranslations(connections, zones, frames), now())
   }

@@ -75,12 +75,12 @@ export function findTranslations(
   const found = new Map<string, Placed>()
   const frames = [...first]
   // The iteration also visits the frames that are added.
-  for (const one of frames)
+  for (const frame of frames)
     for (const zone of zones)
       for (const which of ctZones[zone.kind]) {
         const isHairpin = which === 'source'
         const number = isHairpin ? ctZoneOf(zone, 'balance') ^ ownOrigin : ctZoneOf(zone, which)
-        const connection = connections.find(one, number >>> 0)
+        const connection = connections.find(frame, number >>> 0)
         if (connection === undefined) continue
         const name = `${connection.zone} ${connection.key}`
         if (found.has(name)) continue

@@ -196,8 +196,8 @@ export class Exploration {
         for (const ranges of passes.flatMap(({ builder }) => [...(builder.ports?.named ?? [])])) {
           if (listed.has(ranges)) continue
           listed.add(ranges)
-          for (const one of ranges)
-            queue.set(`${one.first}-${one.last}`, [Number(one.first), Number(one.last)])
+          for (const range of ranges)
+            queue.set(`${range.first}-${range.last}`, [Number(range.first), Number(range.last)])
         }
         port = Math.min(...passes.map((one) => nextPortAfter(port, one)))
       }

@@ -109,7 +109,7 @@ export class FirstPackets {
 
   /** Adds the traffic of a local workload with one external address, in both directions. */
   addResolved(port: VirtualBridgePort, address: Address): void {
-    const own = this.nodesOf(port).find((one) => typeof one.address === typeof address)
+    const own = this.nodesOf(port).find((node) => typeof node.address === typeof address)
     const gateway = own && this.gatewayOf(port, own)
     if (own === undefined || gateway === undefined) return
     this.send([port.vport], own, { mac: gateway.mac, address })

@@ -122,25 +122,25 @@ export function findKey(zone: Zone, { zone: word, src, dst, ports, entry }: Stat
 }
 
 /** Returns whether both directions of two entries are equal. */
-export function isSameEntry(one: StateEntry, other: StateEntry): boolean {
-  return isSameTuple(one.forward, other.forward) && isSameTuple(one.backward, other.backward)
+export function isSameEntry(entry: StateEntry, other: StateEntry): boolean {
+  return isSameTuple(entry.forward, other.forward) && isSameTuple(entry.backward, other.backward)
 }
 
 /** Returns whether a local entry loses to a remote one that was last used at `seenMs`. */
-function yields(one: StateEntry, remote: StateEntry, seenMs: number): boolean {
-  const isOneClient = isSameTuple(one.forward, remote.forward)
+function yields(entry: StateEntry, remote: StateEntry, seenMs: number): boolean {
+  const isOneClient = isSameTuple(entry.forward, remote.forward)
   // A host that reuses the tuple of a closed connection knows that it is closed.
-  if (!isOneClient && isClosing(one) !== isClosing(remote)) return isClosing(one)
-  if (isOneClient && one.version !== remote.version) {
+  if (!isOneClient && isClosing(entry) !== isClosing(remote)) return isClosing(entry)
+  if (isOneClient && entry.version !== remote.version) {
     // A higher version that has long been idle belongs to an earlier connection.
     const [newer, newerMs, otherMs] =
-      remote.version > one.version
-        ? [true, seenMs, one.lastSeenMs]
-        : [false, one.lastSeenMs, seenMs]
+      remote.version > entry.version
+        ? [true, seenMs, entry.lastSeenMs]
+        : [false, entry.lastSeenMs, seenMs]
     if (newerMs > otherMs - limits.togetherMs) return newer
   }
-  if (Math.abs(seenMs - one.lastSeenMs) >= limits.togetherMs) return seenMs > one.lastSeenMs
-  return compare(remote, one) < 0
+  if (Math.abs(seenMs - entry.lastSeenMs) >= limits.togetherMs) return seenMs > entry.lastSeenMs
+  return compare(remote, entry) < 0
 }
 
 /** A total order that is equal on all hosts. */

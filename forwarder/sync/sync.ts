@@ -187,7 +187,8 @@ export class StateSync {
     if (check !== undefined && this.isShared && this.#fetch.isExpecting(this.#dependencies.now()))
       return sim.isTrackedReply?.(check.zone, check.mark) !== true
     if (context.missed.length === 0 || !this.isShared) return false
-    if (sim.sources.some((one) => one instanceof StateEntry && one.place >= 0)) return false
+    if (sim.sources.some((source) => source instanceof StateEntry && source.place >= 0))
+      return false
     const isExpecting = this.#fetch.isExpecting(this.#dependencies.now())
     if (!isExpecting && context.missedZones.every((zone) => this.isPrivate(zone))) return false
     // The chosen source port may be in use by a connection that is about to arrive.

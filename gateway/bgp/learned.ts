@@ -67,7 +67,7 @@ export function withoutRedundant(
   const [own] = routes.values()
   const others = reader
     .list('learnedRoute')
-    .filter((one) => one.router === own?.router && one.host !== own.host)
+    .filter((route) => route.router === own?.router && route.host !== own.host)
   const reached = new Set(others.map(({ dst }) => dst))
   return new Map([...routes].filter(([, { dst }]) => !reached.has(dst)))
 }
@@ -82,8 +82,8 @@ export async function writeLearned(
   const existing = new Map(
     store
       .list('learnedRoute')
-      .filter((one) => one.router === router && one.host === host)
-      .map((one) => [one.id, one]),
+      .filter((route) => route.router === router && route.host === host)
+      .map((route) => [route.id, route]),
   )
   const obsolete = [...existing.keys()].filter((id) => !wanted.has(id))
   const changed = [...wanted.values()].filter((one) => !isSame(one, existing.get(one.id)))

@@ -216,7 +216,7 @@ export class BgpSpeakers {
   /** Returns whether a peer's session is established or its state is unknown. */
   #mayBeEstablished(id: string): boolean {
     return this.#planned.some((router) => {
-      const peer = peersOf(router).find((one) => one.id === id)
+      const peer = peersOf(router).find((peer) => peer.id === id)
       const state = peer && (this.#sessionOf(router, peer.address)?.state ?? 'Established')
       return state === 'Established'
     })

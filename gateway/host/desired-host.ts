@@ -128,15 +128,15 @@ function changedMappings(
   return { added, removed: [...removed.values()] }
 }
 
-function keyOf(one: DesiredPortMapping): string {
+function keyOf(mapping: DesiredPortMapping): string {
   const {
     endpoint,
     protocol,
     hostAddress,
     hostPort,
-    address = one.proxyAddress,
+    address = mapping.proxyAddress,
     address6,
     port,
-  } = one
-  return `${endpoint} ${one.interface} ${protocol} ${hostAddress} ${hostPort} ${address} ${address6} ${port}`
+  } = mapping
+  return `${endpoint} ${mapping.interface} ${protocol} ${hostAddress} ${hostPort} ${address} ${address6} ${port}`
 }

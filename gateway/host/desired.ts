@@ -137,7 +137,7 @@ export function composeState(
   const sorted = routers.toSorted((a, b) => compareText(a.uplink.id, b.uplink.id))
   // V8's flatMap is much slower than a loop.
   const mappings: DesiredPortMapping[] = []
-  for (const { portMappings } of sorted) for (const one of portMappings) mappings.push(one)
+  for (const { portMappings } of sorted) for (const mapping of portMappings) mappings.push(mapping)
   return {
     tunnels,
     uplinks: sorted.map(({ uplink }) => uplink),

@@ -86,7 +86,9 @@ export class Firewalls {
     const known = this.#environment
     if (known?.of === network && known.named === this.#closed) return known.value
     const closed = closedLinks(network, this.#closed)
-    const isolatedAddresses = network.addresses.filter((one) => closed.includes(one.interface))
+    const isolatedAddresses = network.addresses.filter((address) =>
+      closed.includes(address.interface),
+    )
     const closedSubnets = [...new Set(isolatedAddresses.map(({ cidr }) => subnetOf(cidr)))].sort()
     const lookalikes = network.links
       .map(({ name }) => name)

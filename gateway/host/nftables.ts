@@ -209,7 +209,7 @@ function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): r
   const sources = [...ipv4, routerAddress]
   // This runs for every packet, and a few comparisons are cheaper than a lookup in an interval set.
   const allowed =
-    sources.length <= comparisonsMax ? sources.map((one) => anyOf([one])) : [anyOf(sources)]
+    sources.length <= comparisonsMax ? sources.map((source) => anyOf([source])) : [anyOf(sources)]
   const foreign = `counter drop ${comment(`not a source of ${router}`)}`
   return [
     ...allowed.map((one) => `ip saddr ${one} ip daddr != 127.0.0.0/8 accept`),
@@ -224,7 +224,7 @@ function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): r
 /** Returns the UDP ports that receive LAN broadcasts, for service discovery. */
 function broadcastEntries(mappings: readonly DesiredPortMapping[]): readonly TreeEntry[] {
   return mappings
-    .filter((one) => one.protocol === 'udp' && one.address !== undefined)
+    .filter((mapping) => mapping.protocol === 'udp' && mapping.address !== undefined)
     .filter(({ hostAddress = everyAddress }) => scopeOf(hostAddress).address === undefined)
     .map(broadcastEntry)
 }
@@ -287,7 +287,10 @@ function tunnelMatch({ udpPort }: DesiredTunnel, port: 'dport' | 'sport'): strin
 }
 
 function tunnelJumps(tunnels: readonly DesiredTunnel[]): readonly string[] {
-  const matches = tunnels.flatMap((one) => [tunnelMatch(one, 'dport'), tunnelMatch(one, 'sport')])
+  const matches = tunnels.flatMap((tunnel) => [
+    tunnelMatch(tunnel, 'dport'),
+    tunnelMatch(tunnel, 'sport'),
+  ])
   return [...new Set(matches)].map((match) => `${match} jump tunnel_ingress`)
 }
 

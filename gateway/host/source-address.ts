@@ -48,7 +48,9 @@ export function egressSourcesOf(
   const ambiguous: EgressSource[] = []
   for (const link of [routerAddressOf(uplink), link6Of(reader, uplink)?.inside]) {
     if (link === undefined) continue
-    const hidden = subnets.filter((one) => isIpv6(one.range) === isIpv6(link) && usesNat(one))
+    const hidden = subnets.filter(
+      (subnet) => isIpv6(subnet.range) === isIpv6(link) && usesNat(subnet),
+    )
     const [address, ...others] = new Set(hidden.map((one) => one.address))
     if (others.length > 0) ambiguous.push(...hidden.filter(hasAddress))
     else if (address !== undefined) applied.push({ range: hostCidr(link), address })

@@ -69,7 +69,7 @@ export function traceHost(
   if (decision.kind === 'none') return end({ kind: 'no-route', error: decision.error })
   if (decision.kind === 'local') return end({ kind: 'local' })
   const egress = decision.link.name
-  const uplink = state.uplinks.find((one) => one.interface === egress)
+  const uplink = state.uplinks.find((uplink) => uplink.interface === egress)
   if (uplink !== undefined) {
     if (ingress !== undefined && mapping === undefined)
       return end({ kind: 'drop', rule: 'unpublished-port', egress })
@@ -142,8 +142,8 @@ function sourceIntoUplink(
   const linkAddress = isIpv6(dst) ? (uplink.link6?.outside ?? src) : addressOf(uplink.hostCidr)
   const gateways = uplink.subnets.filter(({ gateway }) => gateway !== undefined)
   const neighbors = isIpv6(src) ? [] : (environment.closedSubnets ?? [])
-  const direct = (uplink.directClients ?? []).flatMap((one) =>
-    one.target === dst ? one.subnet : [],
+  const direct = (uplink.directClients ?? []).flatMap((client) =>
+    client.target === dst ? client.subnet : [],
   )
   const isHairpin =
     isPublished && [...uplink.hairpin, ...direct, ...neighbors].some((one) => isWithin(src, one))

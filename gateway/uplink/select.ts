@@ -59,7 +59,7 @@ function isPassThrough(reader: Reader, provider: string): boolean {
   const networks = referrers(reader, 'network', 'router', provider)
   const gateways = new Set(networks.map(({ routerPort }) => routerPort))
   const tenants = new Set(
-    networks.flatMap((one) => (one.provider === provider ? [one.router] : [])),
+    networks.flatMap((network) => (network.provider === provider ? [network.router] : [])),
   )
   const isManaged = ({ id, peer = '' }: Port) => {
     const other = reader.get('port', peer)

@@ -102,7 +102,7 @@ export function uplinkRules6(
       dnatTo(link.inside, undefined),
     ),
     inbound('published6', translated + 13, toLink, { kind: 'jump', chain: chains.published }),
-    ...mappings.flatMap((one) => publishedRule6(chains.published, toLink, one)),
+    ...mappings.flatMap((mapping) => publishedRule6(chains.published, toLink, mapping)),
     outbound('hairpin6', translated + 10, fromLink, { kind: 'reverseSnat', verdict: 'accept' }),
     outbound('own6', translated + 11, fromLink, { kind: 'accept' }),
     outbound('link6', translated + 12, { src: { is: 'fe80::/10' } }, { kind: 'accept' }),

@@ -100,7 +100,7 @@ export function nearbyRouters(reader: Reader, host: string): ReadonlySet<string>
   const routers = new Set([
     ...reader
       .list('network')
-      .flatMap((one) => ((one.host ?? host) === host ? (one.router ?? []) : [])),
+      .flatMap((network) => ((network.host ?? host) === host ? (network.router ?? []) : [])),
     ...referrers(reader, 'uplink', 'host', host).map(({ router }) => router),
     ...ports.flatMap((port) => (port.kind === 'router' ? port.router : [])),
     ...[...bridges].flatMap((bridge) => routersOfBridge(reader, bridge)),

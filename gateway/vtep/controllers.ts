@@ -83,7 +83,7 @@ export class VtepControllers {
         name: vtepName(vtep),
         controller: state && (store.get('host', state.host)?.name ?? state.host),
         tunnelIp: state?.tunnelIp,
-        bindings: store.list('vtepBinding').filter((one) => one.vtep === vtep.id).length,
+        bindings: store.list('vtepBinding').filter((binding) => binding.vtep === vtep.id).length,
         localMacs: state?.localMacs ?? 0,
         remoteMacs: state?.remoteMacs ?? 0,
         problems: state?.problems ?? this.#problemsOf(vtep).map(formatProblem),

@@ -33,7 +33,7 @@ export function shareSwitches(all: readonly LogicalSwitch[]): readonly SharedSwi
   return [...groupBy(all, ({ name }) => name).values()].flatMap((parts) => {
     const [first] = parts
     if (first === undefined) return []
-    const macs = parts.length === 1 ? first.macs : new Map(parts.flatMap((one) => [...one.macs]))
+    const macs = parts.length === 1 ? first.macs : new Map(parts.flatMap((part) => [...part.macs]))
     return { ...first, macs, parts }
   })
 }
@@ -51,12 +51,14 @@ export function wantedSwitches(
   const members = new Map(
     reader
       .list('zoneMember')
-      .flatMap((one) => (one.zone === vtep.zone ? [[one.host, one.address]] : [])),
+      .flatMap((member) => (member.zone === vtep.zone ? [[member.host, member.address]] : [])),
   )
   const vtepPorts = reader.list('vtepPort').filter((port) => port.vtep === vtep.id)
   const ports = byBridge(reader.list('port').filter((port) => port.kind === 'bridge'))
   const learned = byBridge(reader.list('learnedMac'))
-  const bindings = byBridge(reader.list('vtepBinding').filter((one) => one.vtep === vtep.id))
+  const bindings = byBridge(
+    reader.list('vtepBinding').filter((binding) => binding.vtep === vtep.id),
+  )
   return vtepPorts.map((port) => {
     const onBridge = ports.get(port.bridge) ?? []
     // Hosts without a running agent are included, because their kernels continue to forward.

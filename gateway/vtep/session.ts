@@ -202,7 +202,9 @@ export class VtepSession {
           ? { problems: [end.problem], localMacs: 0, remoteMacs: 0 }
           : {
               ...end,
-              problems: problems.flatMap((one) => (one.vtep === vtep.id ? [one.text] : [])),
+              problems: problems.flatMap((problem) =>
+                problem.vtep === vtep.id ? [problem.text] : [],
+              ),
               ...(await this.#publish(tables, partsOf(existing, vtep), localMacs)),
             }
       await this.#writeState(describeSwitch(store, vtep, tables, { host, ...found }))

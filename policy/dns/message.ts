@@ -345,7 +345,7 @@ function followChain(
   const aliases: Timed[] = []
   let name = asked
   while (aliases.length < limits.chain) {
-    const link = records.find((one) => one.type === types.cname && one.owner === name)
+    const link = records.find((record) => record.type === types.cname && record.owner === name)
     const target = link && readName(bytes, link.dataAt)
     if (link === undefined || target?.name === undefined || target.end !== link.end) break
     name = target.name
@@ -353,7 +353,10 @@ function followChain(
   }
   const size = type === types.a ? 4 : type === types.aaaa ? 16 : undefined
   const addresses = records
-    .filter((one) => one.type === type && one.owner === name && one.end - one.dataAt === size)
+    .filter(
+      (record) =>
+        record.type === type && record.owner === name && record.end - record.dataAt === size,
+    )
     .map(({ dataAt, ttlS }) => {
       const word = (at: number) => bytes.readUInt32BE(dataAt + 4 * at)
       const text =

@@ -266,7 +266,7 @@ export class DnsProxy implements Lookups {
     const results = [id, ...others.filter((one) => this.#wanted.has(one))].map((one) =>
       addresses.add(one, name, grants),
     )
-    if (results.every((one) => one === true)) return true
+    if (results.every((result) => result === true)) return true
     return Promise.all(results).then((all) => !all.includes(false))
   }
 
@@ -318,8 +318,9 @@ export class DnsProxy implements Lookups {
     const listed = new Map(
       endpoints.map((endpoint) => {
         const patterns = this.#changingPatternsOf(endpoint)
-        for (const one of patterns ?? []) if (!groupOf.has(one)) groupOf.set(one, dnsGroupId(one))
-        return [endpoint.id, patterns && new Set(patterns.map((one) => groupOf.get(one)))]
+        for (const pattern of patterns ?? [])
+          if (!groupOf.has(pattern)) groupOf.set(pattern, dnsGroupId(pattern))
+        return [endpoint.id, patterns && new Set(patterns.map((pattern) => groupOf.get(pattern)))]
       }),
     )
     return addresses.revoke(
@@ -353,8 +354,8 @@ export class DnsProxy implements Lookups {
       ...(endpoint.address === undefined ? [] : [formatIp(aliasOf(key, 0))]),
       ...(endpoint.address6 === undefined ? [] : [formatWords6(alias6Of(key))]),
     ]
-    const others = otherEndpointsOf(store, endpoint).flatMap((one) =>
-      one.policy?.egress === undefined ? [] : one.id,
+    const others = otherEndpointsOf(store, endpoint).flatMap((endpoint) =>
+      endpoint.policy?.egress === undefined ? [] : endpoint.id,
     )
     const policy = policyInForce(store, endpoint)
     const plan = { aliases, policy, mtu: network.mtu, others, isHeld: isHeld(store, id) }

@@ -174,7 +174,7 @@ export class Resolver {
     if (patterns.length > 0) this.#rememberAliases(patterns, answer)
     if (answer.addresses.length === 0) return true
     const grants = answer.addresses.map(({ text: address, ttlS }) => {
-      const opening = patterns.filter((one) => mayOpen(one, address, localityOf(address)))
+      const opening = patterns.filter((pattern) => mayOpen(pattern, address, localityOf(address)))
       return { address, ttlS, groups: opening.map(dnsGroupId) }
     })
     const opened = addresses.add(this.#endpoint, name, grants)
@@ -192,7 +192,7 @@ export class Resolver {
     for (const { text, ttlS } of aliases) {
       const ends = this.#aliases.get(text) ?? new Map<string, number>()
       const endMs = performance.now() + Math.max(ttlS * 1000, limits.aliasMs)
-      for (const one of patterns) ends.set(one, Math.max(endMs, ends.get(one) ?? 0))
+      for (const pattern of patterns) ends.set(pattern, Math.max(endMs, ends.get(pattern) ?? 0))
       this.#aliases.set(text, ends)
     }
   }

@@ -116,7 +116,9 @@ export class Upstream {
   /** Whether all servers have stopped responding. The cause may also be names that take them too long. */
   get isSilent(): boolean {
     const servers = this.servers()
-    return servers.length > 0 && servers.every((one) => this.#silencesOf(one) >= limits.silences)
+    return (
+      servers.length > 0 && servers.every((server) => this.#silencesOf(server) >= limits.silences)
+    )
   }
 
   /** Returns the final answer of the first server that has one, or undefined if none gives one in time. */

@@ -51,7 +51,7 @@ export function matchesCondition(
   rule: Pick<VirtualRule, 'fragments' | 'checks' | 'invert'>,
 ): boolean {
   if (rule.fragments !== 'any' && !meetsFragments(sim, rule.fragments)) return false
-  for (const one of rule.checks) if (matchesCheck(sim, one) === one.not) return rule.invert
+  for (const check of rule.checks) if (matchesCheck(sim, check) === check.not) return rule.invert
   return !rule.invert
 }
 

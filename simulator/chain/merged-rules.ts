@@ -55,7 +55,8 @@ function groupsOf(rules: readonly VirtualRule[]): readonly (readonly VirtualRule
     if (!isPlain || action.kind !== rules[at - 1]?.action.kind) open.clear()
     const subnet = isPlain ? subnetOf(rule) : undefined
     const rest =
-      subnet && JSON.stringify([fragments, checks.map((one) => (one === subnet ? one.kind : one))])
+      subnet &&
+      JSON.stringify([fragments, checks.map((check) => (check === subnet ? check.kind : check))])
     const group = (rest && open.get(rest)) || []
     if (group.length === 0) groups.push(group)
     if (rest !== undefined) open.set(rest, group)
@@ -77,6 +78,9 @@ function merge(group: readonly VirtualRule[]): readonly VirtualRule[] {
   }
   const subnets = { ipv4: familyOf(false), ipv6: familyOf(true) }
   return [
-    { ...first, checks: first.checks.map((one) => (one === all[0] ? { ...one, subnets } : one)) },
+    {
+      ...first,
+      checks: first.checks.map((check) => (check === all[0] ? { ...check, subnets } : check)),
+    },
   ]
 }

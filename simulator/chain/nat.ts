@@ -108,7 +108,7 @@ function translateStatic(
   const quote = sim.context.errorQuoteOf(sim)
   if (kind === 'staticSnat') {
     sim.rewriteIpSrc(address)
-    const isMeant = rule.checks.some((one) => one.kind === 'icmpDataDst' && !one.not)
+    const isMeant = rule.checks.some((check) => check.kind === 'icmpDataDst' && !check.not)
     if (quote !== undefined && (quote.dst === old || isMeant)) quote.dst = address
     return
   }
@@ -218,7 +218,7 @@ function ownTargets(
   const source = sourceFor(port, ipDst(work))
   if (source === undefined) return undefined
   const { address } = source
-  return targets.map((one) => ({ ...one, firstAddress: address, lastAddress: address }))
+  return targets.map((target) => ({ ...target, firstAddress: address, lastAddress: address }))
 }
 
 /**

@@ -29,7 +29,7 @@ export function translateStatic6(
 ): void {
   const isSource = kind === 'staticSnat'
   const old = addressAt(sim.work, isSource ? ipSrcWord : ipDstWord)
-  const isMeant = rule.checks.some((one) => one.kind === 'icmpDataDst' && !one.not)
+  const isMeant = rule.checks.some((check) => check.kind === 'icmpDataDst' && !check.not)
   const book = sim.context.zone?.state.book
   const quote = sim.context.errorQuoteOf(sim)
   if (quote !== undefined && book !== undefined) {
@@ -108,5 +108,5 @@ export function ownTargets6(
   const own = sourceFor6(port, addressAt(sim.work, ipDstWord))
   if (own === undefined || isLinkLocal6(own.words[0])) return undefined
   const base = own.address
-  return targets.map((one) => ({ ...one, base, firstAddress: 0, lastAddress: 0 }))
+  return targets.map((target) => ({ ...target, base, firstAddress: 0, lastAddress: 0 }))
 }

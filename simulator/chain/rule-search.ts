@@ -71,7 +71,7 @@ export class RuleSearch {
     const at = this.#at
     if (word(work, at) !== this.#value) return true
     if (etherType(work) !== etherTypeIpv6 || at === portsWord) return false
-    return this.#words.some((one, index) => one !== work[at + index])
+    return this.#words.some((word, index) => word !== work[at + index])
   }
 
   #listPort(sim: Simulation, index: RuleIndex): void {

@@ -54,8 +54,8 @@ export function observeServerName(
 ): void {
   if (!isWholeSegment(sim)) return
   const dstPort = tpDst(sim.work)
-  for (const one of observedPorts) seeDstPortRange(sim, one, one)
-  if (observedPorts.some((one) => one === dstPort)) readPassively(sim, port, table)
+  for (const port of observedPorts) seeDstPortRange(sim, port, port)
+  if (observedPorts.some((port) => port === dstPort)) readPassively(sim, port, table)
 }
 
 /** Passes the first packets of an observed container's connection to the forwarder, which only reads them. */

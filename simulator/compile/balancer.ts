@@ -161,7 +161,7 @@ export class Balancers {
   }
 
   #renew(router: VirtualRouter, tags: Tag[]): void {
-    const config = [...this.#balancers.values()].find((one) => one.router === router.id)
+    const config = [...this.#balancers.values()].find((balancer) => balancer.router === router.id)
     for (const field of ['balancer', 'balancer6'] as const) {
       const before = router[field]
       const after =
@@ -273,7 +273,7 @@ function pushChanged(
 ): void {
   if (before === undefined || after === undefined) return
   const old = new Map<string, VirtualMember>()
-  for (const { members } of before.vips) for (const one of members) old.set(one.id, one)
+  for (const { members } of before.vips) for (const member of members) old.set(member.id, member)
   for (const { members, poolTag: pool } of after.vips)
     for (const member of members) {
       const was = old.get(member.id)

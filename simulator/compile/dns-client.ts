@@ -66,7 +66,8 @@ export class DnsClients {
     if (value === undefined) this.#networks.delete(id)
     else this.#networks.set(id, value)
     if (before?.internal === value?.internal) return
-    for (const one of this.#endpoints.values()) if (one.network === id) touched.add(one.id)
+    for (const endpoint of this.#endpoints.values())
+      if (endpoint.network === id) touched.add(endpoint.id)
   }
 
   #compile(endpoint: Endpoint | undefined): DnsClient | undefined {

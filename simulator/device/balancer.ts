@@ -285,8 +285,8 @@ export class VirtualBalancer {
 /** The address and port at which a member receives connections. */
 export type Server = Pick<VirtualMember, 'address' | 'port'>
 
-function byId(one: VirtualMember, other: VirtualMember): number {
-  return one.id < other.id ? -1 : one.id > other.id ? 1 : 0
+function byId(member: VirtualMember, other: VirtualMember): number {
+  return member.id < other.id ? -1 : member.id > other.id ? 1 : 0
 }
 
 function scoreOf({ share }: VirtualMember, number: number): number {

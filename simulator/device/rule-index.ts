@@ -117,7 +117,7 @@ function costOf({ networks, networks6, groups, ports, rest }: RuleIndex): number
     return most
   }
   let cost = rest.length + longest(groups.values()) + longest(ports.values())
-  for (const one of networks.values()) cost += longest(one.values())
+  for (const network of networks.values()) cost += longest(network.values())
   for (const one of networks6.values()) cost += longest(one.values())
   return cost
 }

@@ -35,10 +35,10 @@ export function mirrorAt(sim: Simulation, device: Filtered, point: Point): void 
   if (mirrors === undefined) return
   // Conditions on address groups need a zone for their lookup.
   sim.context.zone ??= device.zone
-  for (const one of mirrors)
-    if (isWanted(sim, one)) {
-      sim.steps?.push({ code: 'mirror', mirror: ref(one.mirror) })
-      copyOut(sim, one.to, 0)
+  for (const mirror of mirrors)
+    if (isWanted(sim, mirror)) {
+      sim.steps?.push({ code: 'mirror', mirror: ref(mirror.mirror) })
+      copyOut(sim, mirror.to, 0)
     }
 }
 

@@ -143,7 +143,7 @@ export function idOf(key: FlowKey, sender: TlsSide): string {
 export function keyOfId(id: string): FlowKey | undefined {
   const words = id.split(',').map(Number)
   const size = (words.length - 1) / 2
-  if ((size !== 1 && size !== 4) || words.some((one) => one !== one >>> 0)) return undefined
+  if ((size !== 1 && size !== 4) || words.some((word) => word !== word >>> 0)) return undefined
   const key = createKey()
   key[etherTypeWord] = size === 1 ? etherTypeIpv4 : etherTypeIpv6
   key.set(words.slice(0, size), ipSrcWord)

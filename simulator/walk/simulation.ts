@@ -502,9 +502,9 @@ export class Simulation extends Walk {
 }
 
 /** Returns whether two headers have the same protocol, addresses and ports. */
-export function hasSameEnds(one: FlowKey, other: FlowKey): boolean {
-  if (one === other) return true
-  if (((word(one, ipHeaderWord) ^ word(other, ipHeaderWord)) & 0xff) !== 0) return false
-  for (let at = ipSrcWord; at <= portsWord; at++) if (one[at] !== other[at]) return false
+export function hasSameEnds(key: FlowKey, other: FlowKey): boolean {
+  if (key === other) return true
+  if (((word(key, ipHeaderWord) ^ word(other, ipHeaderWord)) & 0xff) !== 0) return false
+  for (let at = ipSrcWord; at <= portsWord; at++) if (key[at] !== other[at]) return false
   return true
 }

@@ -289,7 +289,7 @@ export class Walk {
     const address = addressAt(this.work, at)
     const exclusions = at === ipSrcWord ? this.guard?.src : this.guard?.dst
     if (exclusions !== undefined)
-      for (const one of set.addresses) exclusions.excludeSubnet(one, 128)
+      for (const address of set.addresses) exclusions.excludeSubnet(address, 128)
     else if (at === ipSrcWord) this.seeIpv6Src(set.bitsFor(address))
     else this.seeIpv6Dst(set.bitsFor(address))
     return set.has(address)

@@ -24,7 +24,7 @@ async function open(write: (plan: Plan) => void, { flowLimit = 65_000, ct = true
     { flowLimit },
   )
   const problems = () => {
-    site.forwarder.independence.check()
+    site.forwarder.preparation.check()
     while (site.forwarder.prepare());
     return site.forwarder.status().problems
   }
@@ -94,7 +94,7 @@ for (const ct of [true, false])
         (['ipSrc', 'ipDst'] as const).some((name) => readField(key, name) >>> 8 === 0xc0_5863),
       )
       t.is(placeholders.length, 0)
-      const needs = site.forwarder.independence.dependenceOf(server.id)
+      const needs = site.forwarder.preparation.dependenceOf(server.id)
       t.deepEqual(needs, ct ? [] : ['vips', 'server'])
     })
 
@@ -129,7 +129,7 @@ test('a container that a bound leaves unprepared is named, and prepared when roo
   const [problem] = problems()
   t.like(problem, { code: 'flows-unprepared', bound: 'flows' })
   t.true(problem?.code === 'flows-unprepared' && problem.ports.includes(server.id))
-  t.deepEqual(site.forwarder.independence.dependenceOf(server.id), ['flows'])
+  t.deepEqual(site.forwarder.preparation.dependenceOf(server.id), ['flows'])
   t.false(new Talk(site, client, server, 80).opens())
   await site.change(({ draft }) => {
     for (const { id } of crowd.slice(2)) draft.delete('binding', id)

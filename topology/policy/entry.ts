@@ -242,7 +242,7 @@ function parsePeer(text: string, rest: string, direction: Direction): Peer {
   const [name = '', network, ...others] = text.split('@')
   if (network === undefined && /[.*]/.test(name)) return parseDnsPeer(name, rest, direction)
   const names = network === undefined ? [name] : [name, network]
-  if (others.length === 0 && names.every((one) => containerName.test(one)))
+  if (others.length === 0 && names.every((name) => containerName.test(name)))
     return { kind: 'container', name, network }
   throw new EntryError(
     'a container is written as NAME or NAME@NETWORK, with letters, digits and _ . -',

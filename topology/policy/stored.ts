@@ -18,7 +18,7 @@ const egressOnlyEntries = new WeakMap<PolicyList, { readonly entry: string | und
 
 function egressOnlyEntryOf(list: PolicyList): string | undefined {
   const known = egressOnlyEntries.get(list) ?? {
-    entry: list.entries.find((one) => !isCanonicalEntry(one, 'ingress')),
+    entry: list.entries.find((entry) => !isCanonicalEntry(entry, 'ingress')),
   }
   egressOnlyEntries.set(list, known)
   return known.entry

@@ -169,7 +169,7 @@ export const ephemeralKinds = [
 
 /** Returns whether objects of a kind are attached to a host's lease. */
 export function isEphemeral(kind: string): boolean {
-  return ephemeralKinds.some((one) => one === kind)
+  return ephemeralKinds.some((candidate) => candidate === kind)
 }
 
 /** Returns the id of a `zoneMember`. */

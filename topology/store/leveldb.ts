@@ -169,7 +169,7 @@ class LevelJournal implements Journal {
     const { objects, revision, origin } = now()
     const digest = new Digest()
     const batch = level.batch()
-    for (const kind of kinds.filter((one) => !isEphemeral(one) || origin !== undefined))
+    for (const kind of kinds.filter((kind) => !isEphemeral(kind) || origin !== undefined))
       for (const value of objects.list(kind)) {
         const key = objectKey(kind, value.id)
         const text = JSON.stringify(value)
@@ -329,7 +329,7 @@ function readObjects(
 }
 
 function entryOf(dir: string, key: string, { kind: name, value }: Stored): Entry {
-  const kind = kinds.find((one) => one === name)
+  const kind = kinds.find((kind) => kind === name)
   if (kind === undefined) throw corrupt(dir, `${key} has an unknown object type`)
   const object = parseObject(kind, value)
   // TypeScript cannot relate the value's type to the kind.

@@ -165,7 +165,7 @@ function parseLine(content: string): Fields | undefined {
 }
 
 function entryOf({ kind: name, value }: Stored, line: number): Entry {
-  const kind = kinds.find((one) => one === name)
+  const kind = kinds.find((kind) => kind === name)
   if (kind === undefined)
     throw new TopologyError('INVALID', `line ${line}: unknown object type ${shown(name)}`)
   try {

@@ -29,7 +29,7 @@ export function checkDhcpSubnet(value: DhcpSubnet): void {
   const block = parseBlock(subnet)
   if (block?.value !== block?.first)
     throw invalid(`${name}: subnet: ${subnet} has host bits; use ${subnetOf(subnet)}`)
-  const foreign = dnsServers?.find((one) => isIpv6(one) !== isIpv6(subnet))
+  const foreign = dnsServers?.find((server) => isIpv6(server) !== isIpv6(subnet))
   if (foreign !== undefined)
     throw invalid(
       `${name}: dnsServers: ${foreign} is not of the address family of ${subnet}; remove it`,

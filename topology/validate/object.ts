@@ -125,7 +125,7 @@ export function dependentsOf(change: Change, outcome: Indexed): Iterable<Entry> 
   if (kind === 'port' || kind === 'dhcpSubnet' || kind === 'balancerPool')
     return outcome.holders(referenceMark(kind, id))
   if (kind === 'tunnelZone')
-    return [...outcome.holders(referenceMark(kind, id))].filter((one) => one.kind === 'vtep')
+    return [...outcome.holders(referenceMark(kind, id))].filter((holder) => holder.kind === 'vtep')
   if (kind === 'pool' && change.before?.subnet !== change.value?.subnet) {
     return outcome.holders(referenceMark(kind, id))
   }

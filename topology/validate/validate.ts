@@ -36,7 +36,7 @@ function checkOwners(changes: readonly Change[], outcome: Indexed): void {
     if (owner === undefined || owner === ownerOf(kind, before)) continue
     const removed = outcome.get('removedHost', owner)
     if (removed === undefined) continue
-    if (changes.some((one) => one.kind === 'removedHost' && one.id === owner)) continue
+    if (changes.some((change) => change.kind === 'removedHost' && change.id === owner)) continue
     throw new TopologyError('CONFLICT', hostRemoved(removed.name, owner, removed.time))
   }
 }

@@ -71,7 +71,7 @@ function describeMissing(dependencies: ObservationDependencies, name: string): s
   const hosts = reader
     .list('endpoint')
     .filter(({ policy }) => policy?.observes === true)
-    .filter((one) => bridges.includes(reader.get('network', one.network)?.bridge ?? ''))
+    .filter((endpoint) => bridges.includes(reader.get('network', endpoint.network)?.bridge ?? ''))
     .map(({ host }) => host)
   if (hosts.includes(hostId))
     return observer.isWaiting(name)

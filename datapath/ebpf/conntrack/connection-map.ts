@@ -157,10 +157,13 @@ export class ConnectionMap implements Connections {
     this.#sweep.noteNew()
   }
 
-  remove(one: TrackedConnection): void {
-    const directed = directedKeysOf(one)
-    for (const key of directed ?? [one.key]) {
-      this.#writeKey(key === directed?.[0] ? one.zone ^ one.mark : one.zone, key)
+  remove(connection: TrackedConnection): void {
+    const directed = directedKeysOf(connection)
+    for (const key of directed ?? [connection.key]) {
+      this.#writeKey(
+        key === directed?.[0] ? connection.zone ^ connection.mark : connection.zone,
+        key,
+      )
       this.#connections.remove()
     }
   }

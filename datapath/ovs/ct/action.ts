@@ -71,7 +71,7 @@ function writeCommit(
 
 function writeWords(out: Output, type: number, words: readonly number[]): void {
   const start = out.open(type)
-  for (const one of words) out.host32(one)
+  for (const word of words) out.host32(word)
   out.close(start)
 }
 

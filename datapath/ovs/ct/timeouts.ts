@@ -51,7 +51,7 @@ const policies: readonly Policy[] = [false, true].flatMap((isIpv6) => {
 
 /** The name of the policy for a protocol, if there is one. */
 export function policyOf(protocol: number, isIpv6: boolean): string | undefined {
-  return policies.find((one) => one.protocol === protocol && one.isIpv6 === isIpv6)?.name
+  return policies.find((policy) => policy.protocol === protocol && policy.isIpv6 === isIpv6)?.name
 }
 
 /** Creates or updates the policies. @throws DatapathError */

@@ -143,7 +143,7 @@ function takeName(
   for (const { id } of claims) draft.delete('poolClaim', id)
   const options = [plan.options.given, draft.get('network', plan.id)?.options]
   const names = new Set([
-    ...options.flatMap((one) => one?.[networkNameKey] ?? []),
+    ...options.flatMap((option) => option?.[networkNameKey] ?? []),
     ...claims.map(({ network }) => network),
   ])
   if (names.size <= 1) return [...names][0]
@@ -179,11 +179,13 @@ function membersOf(reader: Reader, { pending }: Context, name: string): readonly
   )
   if (members.some(({ swarm }) => swarm === true))
     throw differs(name, 'belongs to a Swarm', 'use it through the Swarm, or choose another name')
-  if (new Set(members.map((one) => `${one.bridge} ${addressingOf(one)}`)).size > 1) {
-    const all = members.map((one) => `${subnetList(one)} on ${hostOf(reader, one)}`).join('; ')
+  if (new Set(members.map((member) => `${member.bridge} ${addressingOf(member)}`)).size > 1) {
+    const all = members
+      .map((member) => `${subnetList(member)} on ${hostOf(reader, member)}`)
+      .join('; ')
     throw differs(name, `is ambiguous (${all})`, 'remove all but one, or choose another name')
   }
-  const local = members.find((one) => hostOnlySubnets(one).length > 0)
+  const local = members.find((member) => hostOnlySubnets(member).length > 0)
   if (local !== undefined) throw unsuitable(reader, name, local, 'its host has its gateway address')
   return members
 }
@@ -206,8 +208,8 @@ function poolsOf(
   const isUsed = ({ id, subnet, references }: Pool) =>
     references >= members.length + more &&
     addresses
-      .filter((one) => cidrsOverlap(one, subnet))
-      .every((one) => reader.get('address', addressId(id, addressOf(one))) !== undefined)
+      .filter((address) => cidrsOverlap(address, subnet))
+      .every((address) => reader.get('address', addressId(id, addressOf(address))) !== undefined)
   return subnetsOf(first).map(({ subnet }) => {
     const pool = poolsOverlapping(reader, subnet).find(
       (one) => one.subnet === subnet && isUsed(one),
@@ -219,7 +221,7 @@ function poolsOf(
 }
 
 function checkNotAttached(members: readonly Network[], host: string, name: string): void {
-  const own = members.find((one) => one.host === host && one.cni === undefined)
+  const own = members.find((member) => member.host === host && member.cni === undefined)
   if (own === undefined) return
   const what = `is already on this host, as Docker network ${own.id.slice(0, 12)}`
   throw differs(name, what, 'use that network (in Compose, with "external: true")')

@@ -61,5 +61,8 @@ function waitingBalancers(reader: Reader, host: string): readonly LoadBalancer[]
 function privateNetworks(reader: Reader, host: string): readonly Network[] {
   return reader
     .list('network')
-    .filter((one) => one.host === host && one.cni === undefined && one.router === one.id)
+    .filter(
+      (network) =>
+        network.host === host && network.cni === undefined && network.router === network.id,
+    )
 }

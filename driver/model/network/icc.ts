@@ -54,7 +54,7 @@ function rulesOf(reader: Reader, chain: string, networks: readonly Network[]): r
   const gateways = new Set(networks.flatMap(({ routerPort }) => routerPort ?? []))
   const ports = [...gateways].flatMap((id) => reader.get('port', id)?.peer ?? [])
   const subnets = networks.flatMap((network) => [...network.subnets, ...network.subnets6])
-  const bySubnet = new Map(subnets.map((one) => [one.subnet, one]))
+  const bySubnet = new Map(subnets.map((subnet) => [subnet.subnet, subnet]))
   return numbered(chain, [
     [{ ethType: { is: etherTypes.arp } }, { kind: 'accept' }],
     [ofDiscovery, { kind: 'accept' }],

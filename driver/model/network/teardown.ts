@@ -79,8 +79,8 @@ function removeRouter(draft: Draft, id: string, network: Network): void {
 }
 
 function portsOf(draft: Draft, { kind, id }: Device): readonly string[] {
-  return [...draft.holders(referenceMark(kind, id))].flatMap((one) =>
-    one.kind === 'port' ? one.id : [],
+  return [...draft.holders(referenceMark(kind, id))].flatMap((holder) =>
+    holder.kind === 'port' ? holder.id : [],
   )
 }
 

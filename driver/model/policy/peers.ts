@@ -98,7 +98,7 @@ interface Correction {
  * conflict with that of another host which creates its group at the same time, so each can miss the other.
  */
 export function findWrongMembers(reader: Reader, host: string): readonly Correction[] {
-  const networks = reader.list('network').filter((one) => (one.host ?? host) === host)
+  const networks = reader.list('network').filter((network) => (network.host ?? host) === host)
   return networks.flatMap((network) => {
     if (!isNearPolicy(reader, network)) return []
     const own = referrers(reader, 'endpoint', 'network', network.id).filter(
@@ -135,7 +135,9 @@ function groupsAround(reader: Reader, endpoint: Endpoint): readonly string[] {
   for (const network of own === undefined ? [] : networksAround(reader, own)) {
     const policies = marked(reader, 'endpoint', policyMark(network.id)).map((one) => one.policy)
     // Replicas have equal policies.
-    for (const policy of new Map(policies.map((one) => [JSON.stringify(one), one])).values())
+    for (const policy of new Map(
+      policies.map((policy) => [JSON.stringify(policy), policy]),
+    ).values())
       for (const entry of directions.flatMap((direction) => entriesOf(policy, direction))) {
         if (entry.peer.kind === 'dns' && isLongList(policy?.egress)) continue
         const peer = containerPeerOf(entry.peer)

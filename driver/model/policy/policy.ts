@@ -159,7 +159,9 @@ interface ListLine {
 }
 
 function listLines(entries: readonly IndexedEntry[], plan: ListPlan): readonly ListLine[] {
-  return entries.flatMap((one) => linesOf(one, plan).map((line) => ({ line, entry: one.entry })))
+  return entries.flatMap((entry) =>
+    linesOf(entry, plan).map((line) => ({ line, entry: entry.entry })),
+  )
 }
 
 /**
@@ -228,8 +230,8 @@ export function preambleOf({ subnets6 }: Network): readonly Line[] {
 function admittedBy({ router, subnets }: Network): readonly Line[] {
   const gateways = router === undefined ? [] : subnets.flatMap(({ gateway }) => gateway ?? [])
   return gateways.map(
-    (one): Line => [
-      { ethSrc: { is: { address: admittedMac } }, src: { is: hostCidr(addressOf(one)) } },
+    (gateway): Line => [
+      { ethSrc: { is: { address: admittedMac } }, src: { is: hostCidr(addressOf(gateway)) } },
       accept,
     ],
   )
@@ -254,7 +256,7 @@ function linesOf(
       ? ({ kind: 'jump', chain: internetChainId(plan.endpoint.host, plan.direction) } as const)
       : accept
   const peers = names ? [{ dnsNames: { names, isTls: isTls === true } }] : conditionsOf(peer, plan)
-  return peers.flatMap((one) => services.map((service): Line => [{ ...one, ...service }, action]))
+  return peers.flatMap((peer) => services.map((service): Line => [{ ...peer, ...service }, action]))
 }
 
 /** Returns the conditions of which one matches each address of a peer. */
@@ -278,7 +280,7 @@ function conditionsOf(
       // As on Docker's bridge, the host also has the gateway's address.
       return [
         group(hostGroupId(endpoint.host)),
-        ...gatewaysOf(network).map((one) => peerWithin(direction, hostCidr(one))),
+        ...gatewaysOf(network).map((gateway) => peerWithin(direction, hostCidr(gateway))),
       ]
   }
 }

@@ -80,7 +80,7 @@ export function leaveGroups(draft: Draft, endpoint: Endpoint): void {
   }
   for (const name of names) {
     const gone = verbatimAddressesOf(endpoint).filter(
-      (one) => !isHeldByOther(memberMark(name, one)),
+      (address) => !isHeldByOther(memberMark(name, address)),
     )
     changeAddresses(draft, name, [], gone)
     if (!isHeldByOther(memberMark(name))) removeUnused(draft, name)

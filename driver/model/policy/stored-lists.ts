@@ -45,7 +45,9 @@ export function usesOf(reader: Reader, name: string): readonly ListUse[] {
     ...referrers(reader, 'endpoint', 'policyList', name).flatMap((one) =>
       uses('endpoint', one, one.writtenPolicy),
     ),
-    ...reader.list('network').flatMap((one) => uses('network', one, referringListsOf(one))),
+    ...reader
+      .list('network')
+      .flatMap((network) => uses('network', network, referringListsOf(network))),
   ]
 }
 
@@ -61,7 +63,7 @@ export async function applyStoredLists(
 ): Promise<void> {
   // The replicas of a service share their chains, so they are cheapest in one batch.
   const pending = endpoints
-    .filter((one) => isOutdated(store, one))
+    .filter((endpoint) => isOutdated(store, endpoint))
     .toSorted((a, b) => a.network.localeCompare(b.network))
     .map(({ id }) => id)
   const failures: unknown[] = []

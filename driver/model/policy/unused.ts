@@ -226,7 +226,8 @@ function findOnOtherNetwork(name: string, subject: Subject): string | undefined 
   const hasPeer = ({ id: own, network }: Endpoint) =>
     referrers(reader, 'endpoint', 'network', network).some(
       ({ id }) =>
-        id !== own && reader.get('dockerName', id)?.names.some((one) => one.toLowerCase() === name),
+        id !== own &&
+        reader.get('dockerName', id)?.names.some((candidate) => candidate.toLowerCase() === name),
     )
   if (others.some(({ policy }) => policy?.[direction]?.includes(text))) return undefined
   const right = others.find(hasPeer)
@@ -238,7 +239,7 @@ function findMissingNetwork(wanted: string, subject: Subject): string | undefine
   const { reader, network, networkName } = subject
   const names = networksAround(reader, network).map(({ id }) => networkName(id)?.toLowerCase())
   if (names.includes(undefined) || names.includes(wanted)) return undefined
-  const prefixed = names.find((one) => one?.endsWith(`_${wanted}`))
+  const prefixed = names.find((name) => name?.endsWith(`_${wanted}`))
   return (
     `no network named ${wanted} is on the same router; ` +
     (prefixed === undefined

@@ -138,7 +138,7 @@ export async function chooseMappings(
   const known = [endpoint, ...siblings].flatMap(({ publications }) => publications)
   const chosen: PortMapping[] = []
   const ephemeral = readEphemeralPorts()
-  for (const request of requests.map((one) => withRange(one, ephemeral))) {
+  for (const request of requests.map((request) => withRange(request, ephemeral))) {
     const kept = endpoint.publications.find((mapping) => satisfies(mapping, request))
     const isTaken = (candidate: PortMapping) =>
       chosen.some((mapping) => collides(mapping, candidate)) ||

@@ -49,7 +49,7 @@ export interface Absent {
 export function findAbsent(reader: Reader, services: readonly DockerService[]): Absent {
   const listed = new Set(services.map(({ id }) => id))
   const tasks = new Set(
-    services.flatMap((one) => [...one.tasks.map(({ id }) => id), ...(one.ended ?? [])]),
+    services.flatMap((service) => [...service.tasks.map(({ id }) => id), ...(service.ended ?? [])]),
   )
   const served = reader.list('balancerPool').filter(({ id }) => isOfService(id))
   const pools = new Set(served.filter(({ id }) => listed.has(idOf(id))).map(({ id }) => id))
@@ -161,7 +161,7 @@ function putService(
   })
   for (const protocol of protocols) {
     const published = ports
-      .filter((one) => one.protocol === protocol)
+      .filter((port) => port.protocol === protocol)
       .slice(0, limits.ports)
       .map(({ hostPort, port }) => ({ hostPort, port }))
     put(draft, 'vip', {
@@ -188,7 +188,10 @@ function putService(
 }
 
 function namesOf({ name, aliases = [] }: DockerService, network: string): string[] {
-  const names = [name, ...aliases.filter((one) => one.network === network).map((one) => one.name)]
+  const names = [
+    name,
+    ...aliases.filter((alias) => alias.network === network).map((alias) => alias.name),
+  ]
   return [...new Set(names)]
     .filter((one) => hostNameSchema.safeParse(one).success)
     .slice(0, limits.names)
@@ -225,7 +228,7 @@ export function memberOf(
   pool: string,
   network: string,
 ): ObjectOf<'poolMember'>[] {
-  const address = task.addresses.find((one) => one.network === network)?.address
+  const address = task.addresses.find((address) => address.network === network)?.address
   if (address === undefined || address.includes(':')) return []
   return [
     {

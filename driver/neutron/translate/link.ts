@@ -41,7 +41,7 @@ export function addLink(
 ): string {
   // Only the first address in each subnet creates a connected route.
   const cidrs = addresses.map(({ ip, subnet }, at) =>
-    addresses.findIndex((one) => one.subnet.id === subnet.id) === at
+    addresses.findIndex((address) => address.subnet.id === subnet.id) === at
       ? subnet.cidr.replace(/.*\//, `${ip}/`)
       : hostCidr(ip),
   )

@@ -120,7 +120,7 @@ function placeOf(
       return [{ router: undefined, reaches, serves: () => true }]
     }
     const linked = linksOf(new Plan(), cloud, router).flatMap(({ addresses }) =>
-      addresses.map((one) => one.subnet),
+      addresses.map((address) => address.subnet),
     )
     const serves = (wanted: Neutron['subnets']) => linked.some((one) => one.id === wanted.id)
     if (!serves(subnet)) return []

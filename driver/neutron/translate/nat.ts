@@ -145,7 +145,7 @@ function forwardedReplies(
     .filter(isTranslatable)
     .slice(0, forwardedMax)
   if (servers.length === 0) return []
-  const addresses = [...new Set(servers.map((one) => one.internal_ip_address))].sort()
+  const addresses = [...new Set(servers.map((server) => server.internal_ip_address))].sort()
   const is = plan.add('addressGroup', { id: `${router}:forwarded`, addresses })
   return [[{ srcGroup: { is } }, { kind: 'reverseDnat', verdict }]]
 }

@@ -89,9 +89,10 @@ export function decide(base: ForwardChain, packets: Forwarded): Decision {
     const ends: Ends = { accepts: false, returns: false, droppedBy: undefined }
     known.set(key, ends)
     for (const { conditions, action } of base.rules.get(name) ?? []) {
-      const truths = conditions.map((one) => truthOf(one, packets))
+      const truths = conditions.map((condition) => truthOf(condition, packets))
       if (truths.includes('no')) continue
-      const selects = isSelected || conditions.some((one) => selectsUplink(one, packets))
+      const selects =
+        isSelected || conditions.some((condition) => selectsUplink(condition, packets))
       const isException = truths.includes('some') && !selects && action.kind !== 'drop'
       if (isException) continue
       const isCertain = truths.every((truth) => truth === 'yes')

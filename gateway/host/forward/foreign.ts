@@ -62,7 +62,9 @@ export function findDnsDrops(
   bridges: readonly string[],
   { addresses }: HostNetwork,
 ): readonly Problem[] {
-  const clients = addresses.filter((one) => bridges.includes(one.interface)).slice(0, samplesMax)
+  const clients = addresses
+    .filter((address) => bridges.includes(address.interface))
+    .slice(0, samplesMax)
   return chains.flatMap((chain) =>
     clients.flatMap(({ interface: bridge, cidr }): Problem[] => {
       const traffic = `the DNS queries of the containers on ${bridge} to ${dnsProxyAddress}`

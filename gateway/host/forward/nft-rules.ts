@@ -176,7 +176,7 @@ function conditionOf(key: unknown, values: readonly unknown[]): Condition {
     }
     case 'dport': {
       const ranges = values.map(rangeOf)
-      return ranges.every((one) => one !== undefined) ? { field: 'port', ranges } : unknown
+      return ranges.every((range) => range !== undefined) ? { field: 'port', ranges } : unknown
     }
     default:
       return unknown

@@ -14,12 +14,14 @@ export async function findUnreachable(
   core: Dependencies & Pick<Core, 'links'>,
 ): Promise<readonly Problem[]> {
   const { store, docker, links } = core
-  const bridged = links.addresses().filter((one) => links.find(one.interface)?.kind === 'bridge')
+  const bridged = links
+    .addresses()
+    .filter((address) => links.find(address.interface)?.kind === 'bridge')
   // An endpoint without addresses is on the host's network, or on none.
   const isRouted = ({ network, addresses }: DockerContainer['endpoints'][number]) =>
     store.get('network', network) !== undefined ||
     addresses.length === 0 ||
-    addresses.some((one) => bridged.some(({ cidr }) => isWithin(one, cidr)))
+    addresses.some((address) => bridged.some(({ cidr }) => isWithin(address, cidr)))
   const others = (docker.containers ?? []).filter(
     ({ endpoints }) => endpoints.length > 0 && !endpoints.some(isRouted),
   )
@@ -31,7 +33,7 @@ export async function findUnreachable(
     lists.flat().flatMap((one) => (drivers.includes(one.driver) ? one.id : [])),
   )
   const suspects = others.filter(({ endpoints }) =>
-    endpoints.every((one) => unrouted.has(one.network)),
+    endpoints.every((endpoint) => unrouted.has(endpoint.network)),
   )
   return (await withDefaultServers(core, suspects)).map(({ name, endpoints }) => ({
     code: 'dns-forwarder-unreachable',
@@ -59,7 +61,8 @@ export async function hasInherited(core: Dependencies): Promise<boolean> {
       .includes(dnsProxyAddress)
   const users = containers.filter(
     ({ id, endpoints }) =>
-      endpoints.some((one) => store.get('endpoint', one.id)?.usesDnsProxy) || namesProxy(id),
+      endpoints.some((endpoint) => store.get('endpoint', endpoint.id)?.usesDnsProxy) ||
+      namesProxy(id),
   )
   // A container in the namespace of another has no endpoint, and has the servers of that container.
   const owners = users.filter(({ endpoints }) => endpoints.length > 0)

@@ -18,8 +18,8 @@ import { onEvent, onLinks } from '../../../runtime/trigger.ts'
 import type { Problem } from '../../../text/problem/index.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import type { DnsFeature } from '../feature.ts'
-import { Choice, forwarderFileOf } from './choice.ts'
 import { findUnreachable, hasInherited } from './containers.ts'
+import { ForwarderDemand, forwarderFileOf } from './demand.ts'
 import { type ForwarderCore, openForwarder } from './forwarder.ts'
 import { findObstacle } from './link.ts'
 import { followOmitted } from './omitted.ts'
@@ -54,7 +54,7 @@ class Control {
   readonly #scope: Scope
   readonly #core: Dependencies
   readonly #servers: DnsFeature['servers']
-  readonly #choice: Choice
+  readonly #demand: ForwarderDemand
   readonly #findings: Findings
   readonly #checks: Loop
   #daemon: DaemonDns = { servers: [], search: [], isInForce: false }
@@ -66,7 +66,7 @@ class Control {
     this.#scope = scope
     this.#core = core
     this.#servers = servers
-    this.#choice = new Choice(scope, forwarderFileOf(settings))
+    this.#demand = new ForwarderDemand(scope, forwarderFileOf(settings))
     this.#findings = scope.findings()
     this.loop = scope.loop({
       name: 'dns-forwarder',
@@ -118,11 +118,11 @@ class Control {
     const { settings, docker, engineDns } = this.#core
     if (settings.managedSocket === undefined) this.#daemon = engineDns.daemon()
     if (settings.dnsForwarder === 'off') return false
-    this.#daemon = { ...this.#daemon, isInForce: this.#choice.follow(this.#daemon) }
+    this.#daemon = { ...this.#daemon, isInForce: this.#demand.follow(this.#daemon) }
     if (settings.dnsForwarder === 'on') return true
     const containers = docker.mayBeStarting ? undefined : docker.containers
-    const endpoints = containers?.flatMap((one) => one.endpoints.map(({ id }) => id))
-    return this.#choice.isNeeded(this.#daemon, endpoints)
+    const endpoints = containers?.flatMap((container) => container.endpoints.map(({ id }) => id))
+    return this.#demand.isNeeded(this.#daemon, endpoints)
   }
 
   async #reconcile(): Promise<void> {

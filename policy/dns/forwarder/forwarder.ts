@@ -60,7 +60,7 @@ export async function openForwarder(
       // Each address on a bridge comes and goes with a veth pair.
       const isForeign = (one: (typeof events)[number]) =>
         one.kind === 'link' && !isVethName((one.link ?? one.before)?.name ?? '')
-      if (events.some((one) => one.kind === 'lost' || isForeign(one))) resync()
+      if (events.some((event) => event.kind === 'lost' || isForeign(event))) resync()
     },
     resync,
   })

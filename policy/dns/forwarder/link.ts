@@ -96,11 +96,15 @@ export class ForwarderLink {
   /** Whether the host still has the link, its addresses and its route. */
   get isIntact(): boolean {
     const links = this.#links
-    const own = links.addresses().filter((one) => one.interface === dnsForwarderLink)
+    const own = links.addresses().filter((address) => address.interface === dnsForwarderLink)
     return (
       links.find(dnsForwarderLink)?.up === true &&
       own.map(({ cidr }) => cidr).join() === [gatewayAddress, hostSource].map(hostCidr).join() &&
-      links.routes().some((one) => one.dst === route.dst && one.interface === route.interface) &&
+      links
+        .routes()
+        .some(
+          (candidate) => candidate.dst === route.dst && candidate.interface === route.interface,
+        ) &&
       kernelSettings.read(`net/ipv4/conf/${dnsForwarderLink}/forwarding`) === '1'
     )
   }

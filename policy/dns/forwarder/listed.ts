@@ -95,7 +95,9 @@ export class ListedAddresses {
   /** Returns the endpoints that Docker does not list. A container may also end before Docker lists it. */
   #unlisted(endpoints: readonly Endpoint[]): readonly Endpoint[] {
     const exists = ({ id }: Endpoint) => this.#core.store.get('endpoint', id) !== undefined
-    return endpoints.filter((one) => this.#askDocker(one) === undefined && exists(one))
+    return endpoints.filter(
+      (endpoint) => this.#askDocker(endpoint) === undefined && exists(endpoint),
+    )
   }
 
   /** Returns the result of a search that starts after this call, or undefined if it has failed. */

@@ -34,7 +34,7 @@ export function followOmitted(
     const ids = suspects.flatMap(({ id, endpoints }) => {
       const servers = containers.records.get(id)?.config?.dnsServers
       const usesProxy = servers?.length === 0 ? isDefault() : servers?.[0] === dnsProxyAddress
-      return usesProxy ? endpoints.map((one) => one.id).filter(isUnserved) : []
+      return usesProxy ? endpoints.map((endpoint) => endpoint.id).filter(isUnserved) : []
     })
     if (ids.length === 0) return
     await store.transact((draft) => {

@@ -137,7 +137,7 @@ export class EtcdClient {
     this.#access = access
     this.#tls = (access.caFile ?? access.certFile) === undefined ? undefined : new TlsFiles(access)
     this.#endpoints = access.endpoints
-    this.#clients = access.endpoints.map((one) => this.#connect(one))
+    this.#clients = access.endpoints.map((endpoint) => this.#connect(endpoint))
   }
 
   /** The problems of the TLS files, such as a certificate that expires soon. */
@@ -154,10 +154,11 @@ export class EtcdClient {
       return
     }
     this.#reload()
-    for (const one of this.#endpoints) if (!endpoints.includes(one)) this.#reasons.delete(one)
+    for (const endpoint of this.#endpoints)
+      if (!endpoints.includes(endpoint)) this.#reasons.delete(endpoint)
     const before = this.#clients
     this.#clients = endpoints.map(
-      (one) => before[this.#endpoints.indexOf(one)] ?? this.#connect(one),
+      (endpoint) => before[this.#endpoints.indexOf(endpoint)] ?? this.#connect(endpoint),
     )
     this.#endpoints = endpoints
     this.#at = 0
@@ -293,7 +294,7 @@ export class EtcdClient {
       }
     }
     if (last !== undefined && last.code !== 'UNREACHABLE') throw last
-    const reasons = this.#endpoints.flatMap((one) => this.#reasons.get(one) ?? [])
+    const reasons = this.#endpoints.flatMap((endpoint) => this.#reasons.get(endpoint) ?? [])
     // A host that always needs longer for the TLS handshake would otherwise never connect.
     if ([tooSlow, notConnected].some((text) => last?.message.includes(text)))
       this.#slowness = Math.min(2 * slowness, limits.slownessMax)
@@ -376,7 +377,7 @@ export class EtcdClient {
     if (this.#tls?.reload() !== true) return
     log('the TLS files have changed')
     const before = this.#clients
-    this.#clients = this.#endpoints.map((one) => this.#connect(one))
+    this.#clients = this.#endpoints.map((endpoint) => this.#connect(endpoint))
     for (const client of before) client.close()
   }
 

@@ -116,7 +116,7 @@ function requiredKeys({ kind, id, value }: Change, reader: Reader): readonly str
     kind === 'endpoint' || kind === 'dockerName' ? (['endpoint', 'network'] as const) : []
   const required = isEphemeral(kind)
     ? referencesOf(entryOf(kind, id, value))
-    : owners.map((one) => ({ kind: one, id }))
+    : owners.map((owner) => ({ kind: owner, id }))
   // An object that the same commit creates is not in etcd yet.
   return required.flatMap((one) =>
     reader.get(one.kind, one.id) ? objectKey(one.kind, one.id) : [],
@@ -161,7 +161,7 @@ export function isLostEphemeral({ kind, value, before }: Change, host: string): 
 export function restore<K extends Kind>(draft: Draft, { kind, id, before }: Change<K>): void {
   if (before === undefined || draft.get(kind, id) !== undefined) return
   const isValid = referencesOf(entryOf(kind, id, before)).every(
-    (one) => draft.get(one.kind, one.id) !== undefined,
+    (reference) => draft.get(reference.kind, reference.id) !== undefined,
   )
   if (isValid) draft.put(kind, before)
 }

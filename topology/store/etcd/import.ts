@@ -164,7 +164,9 @@ async function commit(
   guard: readonly Comparison[],
   operations: readonly Operation[],
 ): Promise<void> {
-  const isLast = operations.some((one) => 'delete' in one && one.delete === importKey)
+  const isLast = operations.some(
+    (operation) => 'delete' in operation && operation.delete === importKey,
+  )
   for (let tries = 1; ; tries++) {
     try {
       if ((await client.txn(guard, operations)).succeeded) return
@@ -194,7 +196,7 @@ async function durableKeys(client: EtcdCalls): Promise<readonly string[]> {
 
 function isDurable(key: string): boolean {
   const name = key.slice(objectPrefix.length).split('/')[0]
-  const kind: Kind | undefined = kinds.find((one) => one === name)
+  const kind: Kind | undefined = kinds.find((kind) => kind === name)
   return kind !== undefined && !isEphemeral(kind)
 }
 

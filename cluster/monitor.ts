@@ -41,7 +41,7 @@ type Survey = Pick<MemberStatus, 'hasQuorum' | 'voters' | 'hosts' | 'lastSnapsho
 type Dependencies = Pick<Core, 'store' | 'hostId' | 'forwarding' | 'queries'>
 
 /** The verdict of one member. */
-export class Verdict {
+export class ClusterMonitor {
   readonly #scope: Scope
   readonly #member: Member
   readonly #dependencies: Dependencies
@@ -79,7 +79,7 @@ export class Verdict {
     const { membership, snapshots, host } = this.#member
     const voters = membership.roster.members.filter(({ isVoter }) => isVoter)
     const down = this.#downVoters
-    const isVoter = voters.some((one) => one.host === host.hostId)
+    const isVoter = voters.some((voter) => voter.host === host.hostId)
     return {
       hasQuorum: this.#survey?.hasQuorum ?? this.#dependencies.store.problem === undefined,
       voters: voters.length,
@@ -119,7 +119,9 @@ export class Verdict {
   get #downVoters(): ReadonlySet<string> {
     const failed = this.#survey?.hosts.filter(hasFailedEtcd).map(({ id }) => id) ?? []
     const { members } = this.#member.membership.roster
-    const down = members.filter((one) => one.isVoter && (one.isDown || failed.includes(one.host)))
+    const down = members.filter(
+      (member) => member.isVoter && (member.isDown || failed.includes(member.host)),
+    )
     return new Set(down.map(({ host }) => host))
   }
 

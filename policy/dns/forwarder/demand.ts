@@ -18,7 +18,7 @@ export function forwarderFileOf({ runDir }: Pick<Settings, 'runDir'>): string {
 }
 
 /** Follows the settings of dockerd. */
-export class Choice {
+export class ForwarderDemand {
   readonly #file: StateFile
   /** The endpoints of the containers that may have the setting. Each start of a container has new ones. */
   #users: ReadonlySet<string> | undefined
@@ -64,7 +64,7 @@ export class Choice {
     if (endpoints === undefined) return true
     const mayHaveSetting = instance === undefined || instance === this.#instance
     const before = mayHaveSetting ? undefined : this.#users
-    this.#users = new Set(endpoints.filter((one) => before?.has(one) ?? true))
+    this.#users = new Set(endpoints.filter((endpoint) => before?.has(endpoint) ?? true))
     if (mayHaveSetting || this.#users.size > 0) return true
     this.#instance = undefined
     this.#users = undefined

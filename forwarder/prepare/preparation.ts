@@ -12,8 +12,8 @@ import { OpenPeers } from './open-peers.ts'
 import { chainsOf, Preparer } from './preparer.ts'
 import { FlowRenewal, type RenewalDependencies } from './renewal.ts'
 
-/** The dependencies of the independence. */
-export interface IndependenceDependencies extends RenewalDependencies {
+/** The dependencies of the preparation. */
+export interface FlowPreparationDependencies extends RenewalDependencies {
   readonly now: () => number
   /** Undefined if the datapath has no connection tracking. */
   readonly senders: RemoteSenders | undefined
@@ -22,8 +22,8 @@ export interface IndependenceDependencies extends RenewalDependencies {
 }
 
 /** The work that is done ahead of packets. */
-export class Independence {
-  readonly #dependencies: IndependenceDependencies
+export class FlowPreparation {
+  readonly #dependencies: FlowPreparationDependencies
   readonly #peers: OpenPeers
   /** These are undefined if the datapath has no guards. */
   readonly #preparer: Preparer | undefined
@@ -33,7 +33,7 @@ export class Independence {
   #used: readonly number[] = []
   #change: 'first' | 'later' | undefined = 'first'
 
-  constructor(dependencies: IndependenceDependencies) {
+  constructor(dependencies: FlowPreparationDependencies) {
     const { datapath, topology, flows, senders, now } = dependencies
     this.#peers = new OpenPeers(datapath.connections, now)
     this.#dependencies = dependencies

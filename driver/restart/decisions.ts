@@ -12,15 +12,15 @@ import { fromJsonLines, toJsonLines } from '../../text/file.ts'
 const actions = ['start', 'report', 'report-briefly', 'ignore'] as const
 
 /** The decision about a container, which applies until the container next runs. */
-export interface Verdict {
+export interface RestartDecision {
   readonly id: string
   readonly startedAt: string
   readonly action: (typeof actions)[number]
 }
 
 /** The decisions by container id. The file exists only while there is one. */
-export class Verdicts {
-  readonly #all = new Map<string, Verdict>()
+export class RestartDecisions {
+  readonly #all = new Map<string, RestartDecision>()
   readonly #file: StateFile
 
   constructor(scope: Scope, file: string) {
@@ -31,8 +31,8 @@ export class Verdicts {
       isDurable: true,
       load: (text = '') => {
         // A damaged line is decided again from Docker's state.
-        for (const verdict of fromJsonLines(text, isVerdict).values)
-          if (!this.#all.has(verdict.id)) this.#all.set(verdict.id, verdict)
+        for (const decision of fromJsonLines(text, isDecision).values)
+          if (!this.#all.has(decision.id)) this.#all.set(decision.id, decision)
       },
       content: () => (this.#all.size === 0 ? undefined : toJsonLines(this.#all.values())),
     })
@@ -42,11 +42,11 @@ export class Verdicts {
     return [...this.#all.keys()]
   }
 
-  get(id: string): Verdict | undefined {
+  get(id: string): RestartDecision | undefined {
     return this.#all.get(id)
   }
 
-  set({ id, startedAt }: Omit<Verdict, 'action'>, action: Verdict['action']): void {
+  set({ id, startedAt }: Omit<RestartDecision, 'action'>, action: RestartDecision['action']): void {
     const before = this.#all.get(id)
     if (before?.startedAt === startedAt && before.action === action) return
     this.#all.set(id, { id, startedAt, action })
@@ -58,7 +58,7 @@ export class Verdicts {
   }
 }
 
-function isVerdict(value: unknown): value is Verdict {
+function isDecision(value: unknown): value is RestartDecision {
   const { id, startedAt, action } = fieldsOf(value)
   return (
     typeof id === 'string' &&
