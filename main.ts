@@ -1,6 +1,6 @@
 #!/usr/bin/env node
 /**
- * The agent's entry point. agent/start/ contains the agent itself.
+ * The agent's entry point. agent/ contains the agent itself.
  *
  * Docker permanently disables a managed plugin that has no socket 12 s after it starts or restarts. This file
  * therefore opens the socket before it loads the rest of the agent.
@@ -8,7 +8,7 @@
 
 import { setFlagsFromString } from 'node:v8'
 import { openEarlySocket } from './api/early-socket.ts'
-import { errorMessage } from './text/error.ts'
+import { errorMessage } from './values/error.ts'
 
 /** Runs the agent until SIGTERM or SIGINT. */
 async function runAgent(): Promise<void> {
@@ -21,13 +21,13 @@ async function runAgent(): Promise<void> {
   const earlySocket = path ? await openEarlySocket(path) : undefined
   const { tuneAllocator } = await import('./datapath/linux/allocator.js')
   tuneAllocator()
-  const { runAgent: run } = await import('./agent/start/run.js')
+  const { runAgent: run } = await import('./agent/run.js')
   await run(earlySocket)
 }
 
 /** Removes the kernel state that earlier agents created. It fails while an agent is running. */
 async function clean(): Promise<void> {
-  await (await import('./agent/start/clean.js')).clean()
+  await (await import('./agent/clean.js')).clean()
 }
 
 const running = process.argv.includes('--clean') ? clean() : runAgent()

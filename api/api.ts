@@ -2,9 +2,9 @@
 
 import type { Express, NextFunction, Request, Response } from 'express'
 import express from 'express'
-import { errorMessage, hasCode } from '../text/error.ts'
-import { type Names, replaceKnownIds } from '../text/names.ts'
+import { type Names, replaceKnownIds } from '../names/names.ts'
 import { InvalidObjectError, StoreError, TopologyError } from '../topology/error.ts'
+import { errorMessage, hasCode } from '../values/error.ts'
 import { ApiError } from './error.ts'
 import { readJsonBodies } from './json-body.ts'
 import { createObjectsRouter, type ObjectsDependencies } from './objects.ts'

@@ -1,7 +1,7 @@
 /** The routes behind `midonet cluster`, and their responses. */
 
-import { errorMessage } from '../text/error.ts'
-import type { ProblemDetail } from '../text/problem/index.ts'
+import type { ProblemDetail } from '../problems/index.ts'
+import { errorMessage } from '../values/error.ts'
 import { ApiError } from './error.ts'
 import { readJsonBodies } from './json-body.ts'
 import { readRequest, requests } from './request.ts'

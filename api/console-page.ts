@@ -1,7 +1,7 @@
 /** The console's static files. They contain no cluster data, so they do not require a token. */
 
 import express, { type RequestHandler } from 'express'
-import { installedPath } from '../text/installation.ts'
+import { installedPath } from '../files/installation.ts'
 
 const policy = "default-src 'self'; img-src 'self' data:; base-uri 'none'; frame-ancestors 'none'"
 

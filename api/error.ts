@@ -1,5 +1,5 @@
 /** The error class of the agent's HTTP API. */
-import { withTimeout } from '../text/error.ts'
+import { withTimeout } from '../values/error.ts'
 
 /** A rejected API request. The client receives the code and the message. */
 export class ApiError extends Error {

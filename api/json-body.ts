@@ -1,8 +1,8 @@
 /** Parsing of JSON request bodies in any supported encoding. A syntax error includes its line number. */
 import express, { type RequestHandler } from 'express'
 import { decodeText, TextError } from '../text/decode.ts'
-import { fieldsOf } from '../text/fields.ts'
 import { parseJson } from '../text/json.ts'
+import { fieldsOf } from '../values/fields.ts'
 import { ApiError } from './error.ts'
 
 /** Returns the middleware. It passes an ApiError with code `INVALID_REQUEST` or `TOO_LARGE` to the error handler. */

@@ -1,7 +1,7 @@
 /** The operations of the API, each of which changes one object in a transaction draft. */
 import { randomUUID } from 'node:crypto'
 import { z } from 'zod'
-import { policyOptionNames } from '../text/option-names.ts'
+import { policyOptionNames } from '../names/option-names.ts'
 import { putGroup } from '../topology/address-group.ts'
 import { speakerInterface } from '../topology/bgp.ts'
 import { deleteCascading } from '../topology/cascade.ts'

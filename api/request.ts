@@ -1,9 +1,9 @@
 /** Validation of the API requests that do not concern topology objects. */
 
 import { z } from 'zod'
-import { describeInvalidField, errorMessage } from '../text/error.ts'
-import { jobIdPattern } from '../text/job.ts'
+import { jobIdPattern } from '../names/job.ts'
 import { parseSince } from '../text/since.ts'
+import { describeInvalidField, errorMessage } from '../values/error.ts'
 import { dpctlCommands } from './dpctl-command.ts'
 import { ApiError } from './error.ts'
 import { inspectedTypes } from './inspect-view.ts'

@@ -2,7 +2,7 @@
 
 import type { Express, Response } from 'express'
 import { orAfter } from '../runtime/wait.ts'
-import { reportedElsewhere } from '../text/error.ts'
+import { reportedElsewhere } from '../values/error.ts'
 import { within } from './error.ts'
 import { readJsonBodies } from './json-body.ts'
 

@@ -20,7 +20,7 @@ import {
 import { createServer, Server as HttpServer, type RequestListener } from 'node:http'
 import { connect, type Server } from 'node:net'
 import { dirname, join } from 'node:path'
-import { errorMessage, hasCode } from '../text/error.ts'
+import { errorMessage, hasCode } from '../values/error.ts'
 
 /** The limits of the HTTP server. */
 export const limits = {

@@ -1,7 +1,8 @@
 /** The Compose files that `midonet policy suggest` prints, and that the console shows. */
+
+import { policyOptionNames } from '../names/option-names.ts'
 import { duration } from '../text/duration.ts'
 import { joinLines } from '../text/escape.ts'
-import { policyOptionNames } from '../text/option-names.ts'
 import type { ProjectSuggestion, SuggestedService, Suggestion } from './policy.ts'
 
 type Service = Omit<SuggestedService, 'driverOpts'>

@@ -3,10 +3,10 @@
 import { createHash, timingSafeEqual } from 'node:crypto'
 import { statSync } from 'node:fs'
 import type { ErrorRequestHandler, RequestHandler } from 'express'
+import { readSmallFile } from '../files/input.ts'
 import { decodeText } from '../text/decode.ts'
-import { errorMessage } from '../text/error.ts'
-import { readSmallFile } from '../text/input.ts'
 import { describeNonAscii, unquote } from '../text/typing.ts'
+import { errorMessage } from '../values/error.ts'
 import { ApiError } from './error.ts'
 
 /** The scope of a token. `write` includes `read`. */

@@ -11,10 +11,10 @@
  */
 
 import type { Request, Response } from 'express'
-import { errorMessage } from '../text/error.ts'
 import { listComplete } from '../topology/address-group.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import type { ChangeBatch, Revision, Store } from '../topology/store/store.ts'
+import { errorMessage } from '../values/error.ts'
 import { ApiError } from './error.ts'
 import { expandChanges } from './expand.ts'
 import { readKind } from './operation.ts'

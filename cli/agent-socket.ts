@@ -1,9 +1,9 @@
 /** The path of the local agent's API socket, found without loading the slower settings validation. */
 
+import { readSmallFile } from '../files/input.ts'
 import { decodeText } from '../text/decode.ts'
-import { fieldsOf } from '../text/fields.ts'
-import { readSmallFile } from '../text/input.ts'
 import { parseJson } from '../text/json.ts'
+import { fieldsOf } from '../values/fields.ts'
 
 type Environment = Readonly<Record<string, string | undefined>>
 

@@ -2,11 +2,11 @@
 
 import { Agent, type ClientRequest, type IncomingMessage, request } from 'node:http'
 import { createInterface } from 'node:readline'
+import { readSmallFile } from '../files/input.ts'
 import { decodeText } from '../text/decode.ts'
-import { hasCode, readFailure } from '../text/error.ts'
-import { fieldsOf } from '../text/fields.ts'
-import { readSmallFile } from '../text/input.ts'
 import { describeNonAscii, unquote } from '../text/typing.ts'
+import { hasCode, readFailure } from '../values/error.ts'
+import { fieldsOf } from '../values/fields.ts'
 import { accessAdvice } from './agent-socket.ts'
 import { CliError } from './error.ts'
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /** The `midonet-cni` executable, which container runtimes run as a CNI plugin. */
 
-import { readVersion } from '../text/installation.ts'
+import { readVersion } from '../files/installation.ts'
 import { runCni } from './cni/command.ts'
 import { versions } from './cni/result.ts'
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /** The `midonet-netavark` executable, which Podman runs as a netavark plugin. */
 
-import { readVersion } from '../text/installation.ts'
+import { readVersion } from '../files/installation.ts'
 import { runNetavark } from './cni/netavark.ts'
 
 const { status, reply, warning } = await runNetavark(

@@ -2,15 +2,15 @@
 
 import { mkdirSync, rmSync } from 'node:fs'
 import { hostname } from 'node:os'
-import { version } from '../agent/version.ts'
 import { ApiError } from '../api/error.ts'
+import { findMergeConflicts } from '../backup/merge.ts'
+import { version } from '../core/version.ts'
 import { hasWireGuard } from '../datapath/linux/wireguard.ts'
-import { findMergeConflicts } from '../driver/recovery/merge.ts'
+import { writeSecretFile } from '../files/file.ts'
 import { retry } from '../runtime/wait.ts'
-import { hasCode } from '../text/error.ts'
-import { writeSecretFile } from '../text/file.ts'
 import { awaitOtherHosts } from '../topology/recovery.ts'
 import type { Draft, Store } from '../topology/store/store.ts'
+import { hasCode } from '../values/error.ts'
 import type { Backup } from './backup.ts'
 import {
   checkClock,

@@ -6,14 +6,14 @@
  *             └ controller.ts ─ access/                  the host of etcd's leader, and the other voters
  */
 
-import { type Outcome, takeOutcome } from '../agent/restart.ts'
-import type { Settings } from '../agent/settings.ts'
 import type { ClusterRequest, ClusterResult, ClusterSource, ClusterStatus } from '../api/cluster.ts'
 import { ApiError } from '../api/error.ts'
+import { type Outcome, takeOutcome } from '../core/restart.ts'
+import type { Settings } from '../core/settings.ts'
 import type { Scope } from '../runtime/scope.ts'
-import { withTimeout } from '../text/error.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { Store } from '../topology/store/store.ts'
+import { withTimeout } from '../values/error.ts'
 import { EtcdProcess } from './etcd/process.ts'
 import type { ClusterDependencies } from './host.ts'
 import { openHostStore } from './host-store.ts'

@@ -5,7 +5,7 @@
  */
 import { createHash, createPublicKey, generateKeyPairSync, X509Certificate } from 'node:crypto'
 import { readFileSync } from 'node:fs'
-import { readIfExists } from '../text/file.ts'
+import { readIfExists } from '../files/file.ts'
 import type { ClusterFiles } from './membership.ts'
 
 /** The lifetime of a host's certificate. It is renewed after half of it. */

@@ -1,10 +1,11 @@
 /** The cluster as a feature of the agent: its commands, its monitor, and the reaction to a removal or a restore. */
-import type { Core, Feature } from '../agent/core.ts'
+
 import { type ClusterSource, clusterRoutes } from '../api/cluster.ts'
 import { ApiError } from '../api/error.ts'
 import { hostRoutes } from '../api/hosts.ts'
+import type { Core, Feature } from '../core/core.ts'
+import { replaceKnownIds } from '../names/names.ts'
 import type { Scope } from '../runtime/scope.ts'
-import { replaceKnownIds } from '../text/names.ts'
 import type { Cluster } from './cluster.ts'
 import { refuse } from './error.ts'
 import { hostCommands } from './hosts/commands.ts'

@@ -1,8 +1,8 @@
 /** The answers of a member to the calls of other agents. */
 
-import { version } from '../agent/version.ts'
-import { errorMessage } from '../text/error.ts'
+import { version } from '../core/version.ts'
 import { formatRead } from '../topology/host-format.ts'
+import { errorMessage } from '../values/error.ts'
 import { Admissions, entitledAddresses } from './access/admission.ts'
 import { amend } from './access/amendment.ts'
 import { authorityOf } from './access/draft.ts'

@@ -1,5 +1,5 @@
 /** The store of this host, with the replica and the endpoints that a cluster needs. */
-import type { Settings } from '../agent/settings.ts'
+import type { Settings } from '../core/settings.ts'
 import type { EtcdAccess } from '../topology/store/etcd/client.ts'
 import type { EtcdSettings } from '../topology/store/etcd/open.ts'
 import { openStore } from '../topology/store/open.ts'

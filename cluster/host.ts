@@ -1,12 +1,12 @@
 /** The local host, as the parts of the cluster see it. */
 
 import { readFileSync } from 'node:fs'
-import type { Settings } from '../agent/settings.ts'
-import type { Timers } from '../agent/timers.ts'
+import type { Settings } from '../core/settings.ts'
+import type { Timers } from '../core/timers.ts'
 import type { Links } from '../datapath/link.ts'
 import type { DockerClient } from '../driver/engine/docker.ts'
+import { writeSecretFile } from '../files/file.ts'
 import type { Lifetime } from '../runtime/wait.ts'
-import { writeSecretFile } from '../text/file.ts'
 import { EtcdClient } from '../topology/store/etcd/client.ts'
 import type { Store } from '../topology/store/store.ts'
 import { type Authority, certificateMs, publicKeyOf, readCredentials } from './credentials.ts'

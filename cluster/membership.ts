@@ -5,8 +5,8 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
-import { errorMessage, hasCode } from '../text/error.ts'
-import { writeSecretFile } from '../text/file.ts'
+import { writeSecretFile } from '../files/file.ts'
+import { errorMessage, hasCode } from '../values/error.ts'
 import { refuse } from './error.ts'
 import {
   addressSchema,

@@ -5,11 +5,12 @@
  * The members of etcd are asked when a command checks, and periodically only while something is wrong. Otherwise the
  * roster, in which the leader marks the voters that are down, is enough.
  */
-import type { Core } from '../agent/core.ts'
+
 import type { ClusterHostStatus, MemberStatus, TunnelStatus } from '../api/cluster.ts'
+import type { Core } from '../core/core.ts'
 import type { PathStatus } from '../forwarder/path-probe.ts'
+import { describeProblems, type Problem } from '../problems/index.ts'
 import type { Scope } from '../runtime/scope.ts'
-import { describeProblems, type Problem } from '../text/problem/index.ts'
 import type { Reader, Store } from '../topology/store/store.ts'
 import { encryptedZone } from '../topology/tunnel.ts'
 import type { Member } from './member.ts'

@@ -1,6 +1,6 @@
 /** The operations behind `midonet cluster`. Each checks first, and can be interrupted and repeated. */
 import type { ClusterRequest, ClusterResult } from '../api/cluster.ts'
-import { describeProblems } from '../text/problem/index.ts'
+import { describeProblems } from '../problems/index.ts'
 import { StoreError } from '../topology/error.ts'
 import type { Store } from '../topology/store/store.ts'
 import { manageTokens } from './access/tokens.ts'

@@ -1,7 +1,7 @@
 /** The settings that follow from a host's membership in a cluster. */
 
-import { knownHostId } from '../agent/host/host-id.ts'
-import type { Settings } from '../agent/settings.ts'
+import { knownHostId } from '../core/host/host-id.ts'
+import type { Settings } from '../core/settings.ts'
 import { refuse } from './error.ts'
 import {
   type ClusterMembership,

@@ -4,9 +4,9 @@
  */
 import * as fs from 'node:fs'
 import { basename, dirname, join } from 'node:path'
+import { writeSecretFile } from '../files/file.ts'
+import { withHostPaths } from '../files/host-path.ts'
 import { realClock } from '../runtime/clock.ts'
-import { writeSecretFile } from '../text/file.ts'
-import { withHostPaths } from '../text/host-path.ts'
 import type { Store } from '../topology/store/store.ts'
 import { createBackup } from './backup.ts'
 import { fingerprintOf } from './credentials.ts'

@@ -1,8 +1,8 @@
 /** The state of a cluster's hosts and of etcd's members. It asks each member, so it also works without a quorum. */
 import { X509Certificate } from 'node:crypto'
 import type { ClusterHostStatus, JoiningHost, MemberStatus } from '../api/cluster.ts'
+import { describeProblems } from '../problems/index.ts'
 import { orAfter } from '../runtime/wait.ts'
-import { describeProblems } from '../text/problem/index.ts'
 import { StoreError } from '../topology/error.ts'
 import type { Store } from '../topology/store/store.ts'
 import { fingerprintOf, readCredentials } from './credentials.ts'

@@ -3,15 +3,15 @@
  * Swarm. After a reboot, the agent would take it first, and Docker's overlay networks would fail.
  */
 import { readFileSync } from 'node:fs'
-import type { Core } from '../agent/core.ts'
-import { defaultZone } from '../agent/host/underlay.ts'
+import type { Core } from '../core/core.ts'
+import { defaultZone } from '../core/host/underlay.ts'
 import { DockerError } from '../driver/engine/docker.ts'
 import type { DockerEngine } from '../driver/engine/docker-swarm.ts'
 import { dockerProblem } from '../driver/engine/mirror.ts'
+import { tunnelName } from '../names/interface-name.ts'
 import { tunnelPorts } from '../packet/vxlan.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { onEvent, onStore } from '../runtime/trigger.ts'
-import { tunnelName } from '../text/interface-name.ts'
 import type { TunnelZone } from '../topology/model.ts'
 import type { Draft, Reader } from '../topology/store/store.ts'
 import { encryptedZone, ownTunnelPort, udpPortOf } from '../topology/tunnel.ts'

@@ -1,10 +1,10 @@
 /** The probes of tunnels that a command asks for: those of this host, and those between the other hosts. */
 import { z } from 'zod'
-import type { Core } from '../agent/core.ts'
-import { isWorkerDown } from '../agent/worker/down.ts'
+import type { Core } from '../core/core.ts'
+import { isWorkerDown } from '../core/worker/down.ts'
 import type { PathStatus } from '../forwarder/path-probe.ts'
+import type { Problem } from '../problems/index.ts'
 import { type Lifetime, poll } from '../runtime/wait.ts'
-import type { Problem } from '../text/problem/index.ts'
 import { hostNamer } from '../topology/host-name.ts'
 import type { Ask } from '../topology/host-queries.ts'
 import { tunnelRemedy, zoneBetween } from './tunnels.ts'

@@ -1,6 +1,6 @@
 /** The tunnels between hosts and their encryption, as the hosts have published them. */
 import { wireGuardPort } from '../datapath/linux/wireguard.ts'
-import { wireGuardInterface } from '../text/interface-name.ts'
+import { wireGuardInterface } from '../names/interface-name.ts'
 import type { TunnelZone } from '../topology/model.ts'
 import { referrers } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'

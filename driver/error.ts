@@ -1,6 +1,7 @@
 /** The error class of the network, IPAM and CNI drivers. */
-import { errorMessage, hasCode, withTimeout } from '../text/error.ts'
+
 import { StoreError } from '../topology/error.ts'
+import { errorMessage, hasCode, withTimeout } from '../values/error.ts'
 
 /** A rejected driver call. Docker shows the message to the user, so it should include a remedy. */
 export class DriverError extends Error {

@@ -3,7 +3,7 @@
  * minutes, and are restored if Docker lists them again. A new use of their subnet, address or port takes
  * precedence (model/reclaim.ts).
  */
-import type { Problem } from '../text/problem/index.ts'
+import type { Problem } from '../problems/index.ts'
 
 /** The kinds of objects that can be pending deletion. */
 export type PendingKind = 'endpoint' | 'network' | 'address' | 'pool' | 'link'

@@ -2,7 +2,7 @@
 import { connect, type Socket } from 'node:net'
 import createDebug from 'debug'
 import { Offenders } from '../runtime/offenders.ts'
-import { hasCode } from '../text/error.ts'
+import { hasCode } from '../values/error.ts'
 import type { PortCapacity } from './port-capacity.ts'
 import { ProxySlots, type SlotUser, sourceOf } from './proxy-slots.ts'
 

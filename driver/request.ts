@@ -1,8 +1,8 @@
 /** Schemas of Docker's plugin requests. Unknown fields are ignored, because newer engines send more. */
 import { z } from 'zod'
 import { formatIpv6, parseIp, parseIpv6 } from '../packet/address.ts'
-import { describeInvalidField } from '../text/error.ts'
 import { everyAddress, everyIpv4 } from '../topology/published.ts'
+import { describeInvalidField } from '../values/error.ts'
 import { DriverError } from './error.ts'
 
 /** Docker's ids: 64 hexadecimal digits, or 25 letters and digits for Swarm's networks. */

@@ -1,7 +1,7 @@
 /** Detection of upcalls that were lost before the agent could handle them. */
 import type { DatapathCounters } from '../datapath/datapath.ts'
+import type { Problem } from '../problems/index.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
-import type { Problem } from '../text/problem/index.ts'
 
 const limits = {
   /** The time for which a loss is reported. */

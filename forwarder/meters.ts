@@ -4,11 +4,11 @@
  */
 
 import { type Datapath, DatapathError, type MeterRate } from '../datapath/datapath.ts'
+import type { Problem } from '../problems/index.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { VirtualPort } from '../simulator/device/device.ts'
 import { policyOf } from '../simulator/port/qos.ts'
 import type { Tag } from '../simulator/table/tag.ts'
-import type { Problem } from '../text/problem/index.ts'
 import { burstKbMin } from '../topology/limits.ts'
 import type { Bandwidth } from '../topology/schema/qos.ts'
 

@@ -1,7 +1,7 @@
 /** What a forwarder reports about itself. */
 import type { Datapath } from '../datapath/datapath.ts'
-import type { FlowStateCause } from '../text/problem/balancer.ts'
-import type { Problem } from '../text/problem/index.ts'
+import type { FlowStateCause } from '../problems/balancer.ts'
+import type { Problem } from '../problems/index.ts'
 import type { FlowCounters } from './flow/installer.ts'
 import type { PortUse } from './offload/migration.ts'
 import type { DeliveryCounters } from './packet-context.ts'

@@ -2,10 +2,10 @@
 
 import { type Datapath, DatapathError } from '../datapath/datapath.ts'
 import type { UnderlayAddress } from '../packet/tunnel-source.ts'
+import type { Problem } from '../problems/index.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { TunnelNeed } from '../simulator/device/remote.ts'
 import type { Tag } from '../simulator/table/tag.ts'
-import type { Problem } from '../text/problem/index.ts'
 
 /** The batch size of path MTU queries. */
 export const limits = {

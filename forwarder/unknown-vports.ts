@@ -6,10 +6,10 @@
  */
 
 import type { Datapath, InstalledFlow, Vport } from '../datapath/datapath.ts'
+import { isVethName } from '../names/interface-name.ts'
 import { type Action, innerActions } from '../packet/action.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 import { inPort } from '../packet/key-fields.ts'
-import { isVethName } from '../text/interface-name.ts'
 import type { FlowTable } from './flow/table.ts'
 
 /** The container vports without a binding. */

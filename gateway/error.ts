@@ -1,6 +1,6 @@
 /** The errors of the gateway. */
 import { LinkError } from '../datapath/link.ts'
-import { errorMessage } from '../text/error.ts'
+import { errorMessage } from '../values/error.ts'
 
 /** A failure to set up or maintain egress or published ports. The message includes the remedy. */
 export class GatewayError extends Error {

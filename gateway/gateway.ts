@@ -9,12 +9,12 @@
 
 import { setImmediate } from 'node:timers/promises'
 import type { Connections, HostEvent, Links, MonitoredLinks } from '../datapath/link.ts'
+import type { Problem } from '../problems/index.ts'
 import type { Loop } from '../runtime/loop.ts'
 import { KeyedMutex } from '../runtime/mutex.ts'
 import { Progress } from '../runtime/progress.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { onEvent } from '../runtime/trigger.ts'
-import type { Problem } from '../text/problem/index.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { asGatewayError, GatewayError, stopped } from './error.ts'

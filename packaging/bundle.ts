@@ -13,7 +13,7 @@ import { about, bundled, project } from './project.ts'
 /** The programs by the name of their file. Each is bundled separately, so that it contains only what it uses. */
 const entries = {
   main: 'main.ts',
-  worker: 'agent/worker/worker.ts',
+  worker: 'core/worker/worker.ts',
   cli: 'cli.ts',
   command: 'cli/command.ts',
   cni: 'cli/cni.ts',

@@ -2,7 +2,7 @@
  * The configuration that keeps network managers off the agent's interfaces. Their defaults skip Docker's
  * interfaces by the name `veth*`, and would run DHCP on the agent's or remove their addresses.
  */
-import { tunnelPrefix, vethPrefixes } from '../text/interface-name.ts'
+import { tunnelPrefix, vethPrefixes } from '../names/interface-name.ts'
 
 /** NetworkManager has no character classes, so only the length distinguishes these names from others. */
 const id = '?'.repeat(11)

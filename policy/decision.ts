@@ -2,8 +2,8 @@
 
 import type { RoundTrip } from '../forwarder/observe/round-trip.ts'
 import type { TraceResult } from '../forwarder/observe/trace.ts'
+import { type Names, replaceIds } from '../names/names.ts'
 import type { TraceStep } from '../simulator/explain/step.ts'
-import { type Names, replaceIds } from '../text/names.ts'
 import type { Endpoint } from '../topology/model.ts'
 import {
   type Direction,

@@ -1,8 +1,9 @@
 /** Stored lists and `midonet policy show` as a feature of the agent. */
-import type { Core, Feature } from '../agent/core.ts'
+
 import { policyRoutes } from '../api/policy.ts'
 import type { Routes } from '../api/routes.ts'
 import { storedListRoutes } from '../api/stored-lists.ts'
+import type { Core, Feature } from '../core/core.ts'
 import { hostAddressesOf } from '../driver/model/policy/host-peers.ts'
 import { withRecord } from '../driver/reconcile/inventory.ts'
 import type { Scope } from '../runtime/scope.ts'

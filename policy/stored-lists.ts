@@ -9,10 +9,9 @@ import type {
   StoredListSource,
 } from '../api/stored-lists.ts'
 import { applyStoredLists, usesOf } from '../driver/model/policy/stored-lists.ts'
-import { errorMessage } from '../text/error.ts'
-import { jobOfNetwork } from '../text/job.ts'
-import { displayName, type Names } from '../text/names.ts'
-import { andMore } from '../text/problem/catalog.ts'
+import { jobOfNetwork } from '../names/job.ts'
+import { displayName, type Names } from '../names/names.ts'
+import { andMore } from '../problems/catalog.ts'
 import { closest } from '../text/typing.ts'
 import { findLongListObstacle, hostsBefore, storedListFormat } from '../topology/host-format.ts'
 import { hostNamer } from '../topology/host-name.ts'
@@ -23,6 +22,7 @@ import { parseStoredEntries } from '../topology/policy/list-file.ts'
 import { describeUnknownList, expandList, type ListReader } from '../topology/policy/stored.ts'
 import { referrers } from '../topology/referrers.ts'
 import type { Draft, Reader, Revision, Store } from '../topology/store/store.ts'
+import { errorMessage } from '../values/error.ts'
 
 const limits = {
   /** The number of stored lists. Every agent has all of them in memory. */

@@ -1,12 +1,13 @@
 /**
  * The problems and repairs of all components. The status, the log, the events, the metrics and the console read only
- * this registry. The catalog in text/problem/ decides when a problem shows, and in which order.
+ * this registry. The catalog in problems/ decides when a problem shows, and in which order.
  */
-import { errorMessage } from '../text/error.ts'
+
+import { compareProblems, type Problem } from '../problems/index.ts'
+import type { Repair } from '../problems/repair.ts'
+import { delayMsOf, isSuppressed } from '../problems/visibility.ts'
 import { escapeControls } from '../text/escape.ts'
-import { compareProblems, type Problem } from '../text/problem/index.ts'
-import { delayMsOf, isSuppressed } from '../text/problem/visibility.ts'
-import type { Repair } from '../text/repair.ts'
+import { errorMessage } from '../values/error.ts'
 import type { Clock } from './clock.ts'
 
 /** The limits of the registry. */

@@ -4,8 +4,8 @@
  * failure that persists or a pass that does not end.
  */
 import createDebug from 'debug'
-import { errorMessage } from '../text/error.ts'
-import type { Problem } from '../text/problem/index.ts'
+import type { Problem } from '../problems/index.ts'
+import { errorMessage } from '../values/error.ts'
 import type { Clock } from './clock.ts'
 import { Findings, type Health } from './health.ts'
 import type { Trigger, Triggered } from './trigger.ts'

@@ -9,8 +9,8 @@
  * Each step is awaited, and a failure does not skip the next step.
  */
 import { setMaxListeners } from 'node:events'
-import { errorMessage, reportedElsewhere } from '../text/error.ts'
 import { escapeControls } from '../text/escape.ts'
+import { errorMessage, reportedElsewhere } from '../values/error.ts'
 import { type Clock, realClock } from './clock.ts'
 import { Findings, Health, type ProblemSource } from './health.ts'
 import { idle, Loop, type LoopCounters, type LoopSettings } from './loop.ts'

@@ -3,9 +3,9 @@
  * succeeds. A file that could not be read is not written, because its content is unknown and not empty.
  */
 import { rmSync } from 'node:fs'
-import { errorMessage } from '../text/error.ts'
-import { readIfExists, writeAtomic } from '../text/file.ts'
-import { formatProblem, type Problem } from '../text/problem/index.ts'
+import { readIfExists, writeAtomic } from '../files/file.ts'
+import { formatProblem, type Problem } from '../problems/index.ts'
+import { errorMessage } from '../values/error.ts'
 import { idle, type Loop } from './loop.ts'
 import type { Scope } from './scope.ts'
 

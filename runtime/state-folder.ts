@@ -2,8 +2,8 @@
 import { createHash } from 'node:crypto'
 import { mkdirSync, readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { hasCode } from '../text/error.ts'
-import { readIfExists, writeAtomic } from '../text/file.ts'
+import { readIfExists, writeAtomic } from '../files/file.ts'
+import { hasCode } from '../values/error.ts'
 import type { Scope } from './scope.ts'
 import { StateFile, type StateFileSettings } from './state-file.ts'
 

@@ -1,4 +1,4 @@
-/** Bounded waits. A wait that must fail when its time is up uses `withTimeout` of text/error.ts. */
+/** Bounded waits. A wait that must fail when its time is up uses `withTimeout` of values/error.ts. */
 import { type Clock, realClock } from './clock.ts'
 import { StoppedError } from './loop.ts'
 import type { Source } from './trigger.ts'

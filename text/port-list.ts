@@ -1,5 +1,5 @@
 /** Lists of transport ports in the conditions of rules, such as `80,443,8000-8099`. */
-import { fieldsOf } from './fields.ts'
+import { fieldsOf } from '../values/fields.ts'
 
 /** An inclusive range of ports. */
 export interface PortRange {

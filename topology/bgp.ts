@@ -5,7 +5,7 @@
  * to which it is bound without an interface; that binding names the link to the daemon.
  */
 import { createHash } from 'node:crypto'
-import { vethName, vethPrefixes } from '../text/interface-name.ts'
+import { vethName, vethPrefixes } from '../names/interface-name.ts'
 import { isWithin } from './cidr.ts'
 import type { BgpPeer, Binding, RouterPort } from './model.ts'
 

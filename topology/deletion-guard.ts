@@ -5,7 +5,7 @@
  * probably wrong: the engine has not loaded its state yet, it is a different engine, or the store is empty.
  * The deletion is then paused until an operator runs `midonet repair --confirm`.
  */
-import type { PausedDeletion, PausedDeletionProblem } from '../text/problem/deletion.ts'
+import type { PausedDeletion, PausedDeletionProblem } from '../problems/deletion.ts'
 
 /** Thresholds and bounds of the guard. */
 export const limits = {

@@ -1,5 +1,5 @@
 /** The errors of the topology and its store. */
-import { formatProblem, type Problem } from '../text/problem/index.ts'
+import { formatProblem, type Problem } from '../problems/index.ts'
 
 /** An object does not match its schema. `field` is the path of the invalid field, such as `addresses.0`. */
 export class InvalidObjectError extends Error {

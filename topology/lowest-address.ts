@@ -1,5 +1,5 @@
 /** An index of the lowest free address of each pool, so that first fit does not read every allocated address. */
-import { cachedByIdentity } from '../text/cache.ts'
+import { cachedByIdentity } from '../values/cache.ts'
 import { formatAddress, parseAddress } from './cidr.ts'
 import { allocationRange } from './ipam.ts'
 import type { Pool } from './model.ts'

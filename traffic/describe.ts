@@ -1,29 +1,24 @@
 /** The conversion of connections to lines with names and a verdict. */
 
-import { isWorkerDown } from '../agent/worker/down.ts'
-import { denyingLists, withSecondList } from '../diagnostics/trace/both-lists.ts'
-import { type DenyReason, findDenyReason, protocolName } from '../diagnostics/trace/deny-reason.ts'
-import type { TraceDependencies } from '../diagnostics/trace/dependencies.ts'
-import { continueTrip, follow, hasKnownRoute } from '../diagnostics/trace/follow.ts'
-import { TracePacketError } from '../diagnostics/trace/packet.ts'
-import type { AtPort, Path, PathFailure } from '../diagnostics/trace/path.ts'
-import {
-  decisivePath,
-  failureText,
-  findReplyDenial,
-  findRequestDenial,
-} from '../diagnostics/trace/verdict.ts'
+import { isWorkerDown } from '../core/worker/down.ts'
 import type { ConnectionRoute } from '../forwarder/observe/report.ts'
 import type { RoundTrip } from '../forwarder/observe/round-trip.ts'
+import { displayName, type Names } from '../names/names.ts'
 import { protoIcmpv6, protoTcp } from '../packet/extract.ts'
 import { allowingEntries, entriesText, findUnopened, listNetworkOf } from '../policy/decision.ts'
 import type { RecentContainers } from '../policy/recent.ts'
-import { hasCode } from '../text/error.ts'
-import { displayName, type Names } from '../text/names.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import type { Vip } from '../topology/model.ts'
 import { siblingsOf } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
+import { denyingLists, withSecondList } from '../trace/both-lists.ts'
+import { type DenyReason, findDenyReason, protocolName } from '../trace/deny-reason.ts'
+import type { TraceDependencies } from '../trace/dependencies.ts'
+import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
+import { TracePacketError } from '../trace/packet.ts'
+import type { AtPort, Path, PathFailure } from '../trace/path.ts'
+import { decisivePath, failureText, findReplyDenial, findRequestDenial } from '../trace/verdict.ts'
+import { hasCode } from '../values/error.ts'
 import type { Connection } from './connection.ts'
 import type { DeniedLookup } from './denied-lookups.ts'
 import type { FlowLine } from './history/history.ts'

@@ -1,5 +1,5 @@
 /** The sources of this host's traffic as a feature of the agent. */
-import type { Core, Feature } from '../agent/core.ts'
+import type { Core, Feature } from '../core/core.ts'
 import type { DnsFeature } from '../policy/dns/feature.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { egressPeersOf } from '../topology/policy/in-force.ts'

@@ -4,8 +4,8 @@ import type { Selector } from '../driver/container/select.ts'
 import { networksAround } from '../driver/model/policy/peers.ts'
 import { namedVipsOn } from '../driver/model/swarm/service-ids.ts'
 import type { RecentContainers } from '../policy/recent.ts'
-import { indexed } from '../text/cache.ts'
 import type { DockerName, Network } from '../topology/model.ts'
+import { indexed } from '../values/cache.ts'
 import type { Neighbor } from './entries.ts'
 
 /** The sources of the names. */

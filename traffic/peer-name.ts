@@ -1,12 +1,12 @@
 /** Display names for the peers in traffic listings. */
 
-import { vipsAt } from '../diagnostics/trace/packet.ts'
 import { hostOnlyNetworks, servedNetworks } from '../gateway/uplink/link.ts'
-import { indexed } from '../text/cache.ts'
-import { displayName } from '../text/names.ts'
+import { displayName } from '../names/names.ts'
 import { addressOf } from '../topology/cidr.ts'
 import type { Endpoint, Uplink, Vip } from '../topology/model.ts'
 import type { Reader } from '../topology/store/store.ts'
+import { vipsAt } from '../trace/packet.ts'
+import { indexed } from '../values/cache.ts'
 import type { End } from './connection.ts'
 
 /** Isolated networks may use the same address. */

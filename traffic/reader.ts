@@ -1,5 +1,5 @@
 /** The reading of the connections that the forwarder has not reported by itself yet. */
-import type { WorkerSupervisor } from '../agent/worker/supervisor.ts'
+import type { WorkerSupervisor } from '../core/worker/supervisor.ts'
 import { limits as trafficLimits } from '../forwarder/observe/traffic.ts'
 
 /** The number of times that one query reads the datapath's backlog of new connections. */

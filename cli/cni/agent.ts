@@ -1,7 +1,7 @@
 /** The CNI plugin's requests to the local agent. */
 
 import { fstatSync, openSync } from 'node:fs'
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage } from '../../values/error.ts'
 import { requestJson } from '../json-request.ts'
 import { CniCommandError, codes } from './error.ts'
 import type { Config, Environment } from './input.ts'

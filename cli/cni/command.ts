@@ -5,7 +5,7 @@
  */
 
 import type { Writable } from 'node:stream'
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage } from '../../values/error.ts'
 import { callAgent, openNetns } from './agent.ts'
 import { CniCommandError, codes } from './error.ts'
 import {

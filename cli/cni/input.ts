@@ -1,7 +1,7 @@
 /** The input of a CNI command: environment variables, and the network configuration on standard input. */
 import { decodeText, TextError } from '../../text/decode.ts'
-import { withTimeout } from '../../text/error.ts'
 import { parseJson } from '../../text/json.ts'
+import { withTimeout } from '../../values/error.ts'
 import { CniCommandError, codes } from './error.ts'
 import { isAtLeast, isRecord, isVersion, newest, type Version } from './result.ts'
 

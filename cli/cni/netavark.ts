@@ -1,16 +1,16 @@
 /** The netavark plugin API 1.0. Each command is translated to a CNI call, which the agent validates and performs. */
 
-import { formatIp, networkOf, parseCidr } from '../../packet/address.ts'
-import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
-import { errorMessage } from '../../text/error.ts'
 import {
   containerOptionNames,
   networkOptionNames,
   policyOptionNames,
   readBoolean,
   requirePolicyKey,
-} from '../../text/option-names.ts'
-import { podmanDomain } from '../../text/podman.ts'
+} from '../../names/option-names.ts'
+import { podmanDomain } from '../../names/podman.ts'
+import { formatIp, networkOf, parseCidr } from '../../packet/address.ts'
+import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
+import { errorMessage } from '../../values/error.ts'
 import { callAgent, openNetns } from './agent.ts'
 import { CniCommandError, codes } from './error.ts'
 import { type Environment, parseInput, readInput } from './input.ts'

@@ -1,8 +1,8 @@
 /** The command `midonet capture`: its options, and the choice of the container's endpoint. */
 
 import type { Command } from 'commander'
+import { displayName, type Names } from '../../names/names.ts'
 import { escapeControls } from '../../text/escape.ts'
-import { displayName, type Names } from '../../text/names.ts'
 import { closest } from '../../text/typing.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Client } from '../client.ts'

@@ -6,9 +6,9 @@ import type {
   ClusterResult,
   ClusterStatus,
 } from '../../api/cluster.ts'
-import { hasCode } from '../../text/error.ts'
 import { escapeLines } from '../../text/escape.ts'
-import { fieldsOf } from '../../text/fields.ts'
+import { hasCode } from '../../values/error.ts'
+import { fieldsOf } from '../../values/fields.ts'
 import { CliError } from '../error.ts'
 import { type AgentOptions, readLocalStatus, withAgent } from './agent-command.ts'
 import { summaryOf } from './cluster-view.ts'

@@ -2,8 +2,8 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Command } from 'commander'
 import type { ClusterHostStatus, ClusterStatus } from '../../api/cluster.ts'
-import { errorMessage } from '../../text/error.ts'
 import { escapeControls } from '../../text/escape.ts'
+import { errorMessage } from '../../values/error.ts'
 import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-command.ts'
 import { formatCluster, tunnelWarning } from './cluster-view.ts'
 

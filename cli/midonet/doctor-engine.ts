@@ -1,9 +1,9 @@
 /** The check of the Docker engine, which recognizes the kinds that MidoNet cannot serve. */
 import { existsSync } from 'node:fs'
 import { homedir } from 'node:os'
-import { readSettings } from '../../agent/settings.ts'
-import { errorMessage, hasCode } from '../../text/error.ts'
+import { readSettings } from '../../core/settings.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
+import { errorMessage, hasCode } from '../../values/error.ts'
 import { requestJson } from '../json-request.ts'
 import type { CheckResult } from './doctor-finding.ts'
 

@@ -1,5 +1,5 @@
 /** The results of the checks of `midonet doctor`. */
-import type { ProblemCode } from '../../text/problem/index.ts'
+import type { ProblemCode } from '../../problems/index.ts'
 
 /** The result of one check. `--json` prints these fields. */
 export interface Finding {

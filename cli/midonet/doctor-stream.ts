@@ -6,7 +6,7 @@
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { statSync } from 'node:fs'
-import { doctorNetwork as network, doctorSubnets as subnets } from '../../text/doctor-names.ts'
+import { doctorNetwork as network, doctorSubnets as subnets } from '../../names/doctor-names.ts'
 import type { Client } from '../client.ts'
 import type { EndpointRequest, EndpointResponse } from './doctor-endpoint.ts'
 import { CommandError } from './error.ts'

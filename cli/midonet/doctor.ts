@@ -1,13 +1,13 @@
 /** `midonet doctor`, which checks the host, Docker, the agent and the connectivity. */
 
 import { release } from 'node:os'
-import { version } from '../../agent/version.ts'
 import { summarizeEncryption } from '../../cluster/encryption/status.ts'
+import { version } from '../../core/version.ts'
 import type { Status } from '../../diagnostics/status/status.ts'
-import { doctorNetwork } from '../../text/doctor-names.ts'
-import { errorMessage } from '../../text/error.ts'
+import { doctorNetwork } from '../../names/doctor-names.ts'
 import { table } from '../../text/table.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
+import { errorMessage } from '../../values/error.ts'
 import type { Client } from '../client.ts'
 import { readStatus } from './agent-command.ts'
 import { checkDocker } from './doctor-engine.ts'

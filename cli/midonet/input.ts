@@ -1,6 +1,7 @@
 /** The files and the standard input of commands. */
-import { readFailure } from '../../text/error.ts'
-import { readInput } from '../../text/input.ts'
+
+import { readInput } from '../../files/input.ts'
+import { readFailure } from '../../values/error.ts'
 import { CommandError } from './error.ts'
 
 /** Returns how messages name a file. */

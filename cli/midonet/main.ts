@@ -3,11 +3,11 @@
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { Command } from 'commander'
-import { version } from '../../agent/version.ts'
 import { dpctlCommands } from '../../api/dpctl-command.ts'
-import { errorMessage, hasCode } from '../../text/error.ts'
+import { version } from '../../core/version.ts'
 import { escapeLines } from '../../text/escape.ts'
-import { fieldsOf } from '../../text/fields.ts'
+import { errorMessage, hasCode } from '../../values/error.ts'
+import { fieldsOf } from '../../values/fields.ts'
 import type { Client } from '../client.ts'
 import { CliError } from '../error.ts'
 import {
@@ -41,7 +41,7 @@ export type LoadAgent = () => Promise<unknown>
 let loadAgent: LoadAgent | undefined
 /** The settings module loads slowly, so only the commands that need it load it. */
 const agentSettings = process.argv.slice(2, 4).includes('agent')
-  ? await import('../../agent/settings.js')
+  ? await import('../../core/settings.js')
   : undefined
 
 /** All commands. */

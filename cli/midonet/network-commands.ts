@@ -5,9 +5,7 @@
 
 import { basename } from 'node:path'
 import type { Command } from 'commander'
-import { errorMessage } from '../../text/error.ts'
 import { escapeControls } from '../../text/escape.ts'
-import { fieldsOf } from '../../text/fields.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import type { Network } from '../../topology/model.ts'
 import {
@@ -16,6 +14,8 @@ import {
   networksNamed,
   subnetsOf,
 } from '../../topology/named-network.ts'
+import { errorMessage } from '../../values/error.ts'
+import { fieldsOf } from '../../values/fields.ts'
 import { requestJson } from '../json-request.ts'
 import { printJson, withAgent } from './agent-command.ts'
 import { CommandError } from './error.ts'
@@ -69,7 +69,7 @@ export function addNetworkCommands(program: Command): void {
 }
 
 async function removeNetwork(name: string): Promise<void> {
-  const { dockerSocket } = (await import('../../agent/settings.js')).readSettings(process.env)
+  const { dockerSocket } = (await import('../../core/settings.js')).readSettings(process.env)
   const listed = (await docker(dockerSocket, '/networks')) as DockerNetwork[]
   const id = listed.find(({ Name }) => Name === name)?.Id
   if (
@@ -84,7 +84,7 @@ async function removeNetwork(name: string): Promise<void> {
 }
 
 async function ensureNetwork(name: string, options: Options, mayCreate: boolean): Promise<void> {
-  const { readSettings } = await import('../../agent/settings.js')
+  const { readSettings } = await import('../../core/settings.js')
   const { dockerSocket, pluginSocket } = readSettings(process.env)
   const driver = basename(pluginSocket, '.sock')
   const members = networksNamed(await readSources(), name)

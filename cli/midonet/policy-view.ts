@@ -1,8 +1,8 @@
 /** The output of `midonet policy show`. */
 
 import type { EntryInForce, PolicyInForce } from '../../api/policy.ts'
+import { policyOptionNames } from '../../names/option-names.ts'
 import { joinLines } from '../../text/escape.ts'
-import { policyOptionNames } from '../../text/option-names.ts'
 import { table } from '../../text/table.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { directions } from '../../topology/policy/entry.ts'

@@ -8,7 +8,7 @@ import { CommandError } from './error.ts'
 
 /** The settings module loads slowly, so only the commands that need it load it. */
 async function loadSettings() {
-  const { readSettings } = await import('../../agent/settings.js')
+  const { readSettings } = await import('../../core/settings.js')
   return (await import('../../cluster/settings.js')).withCluster(readSettings(process.env))
 }
 

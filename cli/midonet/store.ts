@@ -1,15 +1,15 @@
 /** `midonet store export` and `midonet store import`. */
 import { existsSync, statSync } from 'node:fs'
 import { pipeline } from 'node:stream/promises'
-import type { Settings } from '../../agent/settings.ts'
 import { etcdAccessOf, openHostStore } from '../../cluster/host-store.ts'
-import { errorMessage } from '../../text/error.ts'
-import { writeSecretFile } from '../../text/file.ts'
+import type { Settings } from '../../core/settings.ts'
+import { writeSecretFile } from '../../files/file.ts'
 import { StoreError } from '../../topology/error.ts'
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
 import { importToEtcd } from '../../topology/store/etcd/import.ts'
 import { endpointsOf } from '../../topology/store/etcd/open.ts'
 import { countExported, exportText, importText } from '../../topology/store/transfer.ts'
+import { errorMessage } from '../../values/error.ts'
 import { CommandError } from './error.ts'
 import { readArgument } from './input.ts'
 

@@ -3,7 +3,7 @@
  * in memory and sent as one transaction. A dry run sends the same transaction for validation only.
  */
 import { createReadStream } from 'node:fs'
-import { readFailure } from '../../text/error.ts'
+import { readFailure } from '../../values/error.ts'
 import type { Change, ClientSettings } from '../client.ts'
 import { CliError } from '../error.ts'
 import { catalog } from '../resource/catalog.ts'

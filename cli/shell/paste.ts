@@ -4,8 +4,8 @@
  */
 import { createInterface } from 'node:readline'
 import { Readable } from 'node:stream'
+import { InputSizeError } from '../../files/input.ts'
 import { decodePieces } from '../../text/decode.ts'
-import { InputSizeError } from '../../text/input.ts'
 import { CliError } from '../error.ts'
 import { splitWords } from '../words.ts'
 import { verbWords } from './parse.ts'

@@ -1,5 +1,5 @@
 /** Warnings about changes that succeed but probably do not have the intended effect. */
-import { displayName } from '../../text/names.ts'
+import { displayName } from '../../names/names.ts'
 import type { Client, Item } from '../client.ts'
 import type { Collection, Values } from '../resource/collection.ts'
 import { at } from '../resource/field.ts'

@@ -5,7 +5,7 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
-import { readIfExists, writeSecretFile } from '../../text/file.ts'
+import { readIfExists, writeSecretFile } from '../../files/file.ts'
 import { type ClusterFiles, readMembership } from '../membership.ts'
 
 const names = ['ca', 'caKey', 'certificate'] as const

@@ -3,8 +3,8 @@
  * when it recovers the cluster, so it is followed only by hosts that have lost their store too, or on request.
  */
 import { rmSync } from 'node:fs'
-import { writeSecretFile } from '../../text/file.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import { writeSecretFile } from '../../files/file.ts'
+import type { Problem } from '../../problems/index.ts'
 import { readCredentials, serialOf } from '../credentials.ts'
 import { isRemoval, refuse, unavailable } from '../error.ts'
 import type { ActiveMember } from '../host.ts'

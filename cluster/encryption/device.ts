@@ -13,8 +13,8 @@ import {
   readWireGuard,
   wireGuardPort,
 } from '../../datapath/linux/wireguard.ts'
+import { wireGuardInterface as name } from '../../names/interface-name.ts'
 import type { Clock } from '../../runtime/clock.ts'
-import { wireGuardInterface as name } from '../../text/interface-name.ts'
 import { addressOf, hostCidr, subnetOf } from '../../topology/cidr.ts'
 import type { HostKey } from '../../topology/model.ts'
 import { EncryptionError } from './error.ts'

@@ -1,6 +1,7 @@
 /** The encryption between hosts as a feature of the agent. */
-import type { Core, Feature } from '../../agent/core.ts'
+
 import { hostKeyRoutes } from '../../api/host-key.ts'
+import type { Core, Feature } from '../../core/core.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { Encryption, type EncryptionDependencies } from './encryption.ts'
 import type { EncryptionStatus } from './status.ts'

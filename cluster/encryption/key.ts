@@ -2,7 +2,7 @@
 import { createPrivateKey, createPublicKey, randomBytes } from 'node:crypto'
 import { chmodSync, statSync } from 'node:fs'
 import { join } from 'node:path'
-import { readIfExists, writeSecretFile } from '../../text/file.ts'
+import { readIfExists, writeSecretFile } from '../../files/file.ts'
 import { EncryptionError } from './error.ts'
 
 /** An X25519 key pair in base64. */

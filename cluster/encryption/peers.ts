@@ -1,6 +1,6 @@
 /** The state of the encryption towards each other host, and the problems that follow from it. */
 import type { PeerState } from '../../datapath/linux/wireguard.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
 import { addressOf, subnetOf } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { HostKey } from '../../topology/model.ts'

@@ -1,13 +1,13 @@
 /** The checks of a host before it starts to encrypt. They change nothing. */
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
-import type { Settings } from '../../agent/settings.ts'
+import type { Settings } from '../../core/settings.ts'
 import type { Links } from '../../datapath/link.ts'
 import { hasWireGuard, wireGuardPort } from '../../datapath/linux/wireguard.ts'
-import { hasCode } from '../../text/error.ts'
-import { wireGuardInterface } from '../../text/interface-name.ts'
+import { wireGuardInterface } from '../../names/interface-name.ts'
 import { cidrsOverlap, lengthOf, subnetOf } from '../../topology/cidr.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { hasCode } from '../../values/error.ts'
 import { refuse } from '../error.ts'
 import { defaultInnerSubnet } from './record.ts'
 

@@ -1,7 +1,7 @@
 /** The host's objects in the store: its `hostKey`, with an inner address that is free, and its zone memberships. */
 import { createHash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
-import { defaultZone } from '../../agent/host/underlay.ts'
+import { defaultZone } from '../../core/host/underlay.ts'
 import { formatIp, parseIp } from '../../packet/address.ts'
 import { addressOf, lengthOf, subnetOf } from '../../topology/cidr.ts'
 import type { HostKey, TunnelZone, ZoneMember } from '../../topology/model.ts'

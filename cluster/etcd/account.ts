@@ -4,8 +4,8 @@
  */
 import * as fs from 'node:fs'
 import { basename, join } from 'node:path'
-import { hasCode } from '../../text/error.ts'
-import { readIfExists, writeAtomic } from '../../text/file.ts'
+import { readIfExists, writeAtomic } from '../../files/file.ts'
+import { hasCode } from '../../values/error.ts'
 import { refuse } from '../error.ts'
 
 /** The Debian package creates this user. */

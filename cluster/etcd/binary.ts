@@ -4,8 +4,8 @@ import { execFile } from 'node:child_process'
 import { accessSync, constants, realpathSync, statSync } from 'node:fs'
 import { delimiter, isAbsolute, join } from 'node:path'
 import { promisify } from 'node:util'
-import { fieldsOf } from '../../text/fields.ts'
-import { installedPath } from '../../text/installation.ts'
+import { installedPath } from '../../files/installation.ts'
+import { fieldsOf } from '../../values/fields.ts'
 import { refuse } from '../error.ts'
 
 /** The folder into which packaging/rootfs.ts puts etcd. One plugin contains the programs of both architectures. */

@@ -1,5 +1,5 @@
 /** The diagnosis of etcd's alarm CORRUPT, and of a member that cannot start on its data. */
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
 import { unavailable } from '../error.ts'
 import type { EtcdAdmins } from './admin.ts'
 import type { SupervisedMember } from './restarts.ts'

@@ -4,7 +4,7 @@
  */
 import { closeSync, constants, openSync, readSync } from 'node:fs'
 import { join } from 'node:path'
-import { hasCode } from '../../text/error.ts'
+import { hasCode } from '../../values/error.ts'
 
 const magic = 0xed0c_daed
 const sizes = { pageHeader: 16, element: 16, bucketHeader: 16, meta: 80 } as const

@@ -4,8 +4,8 @@
  * version 0.1.0 ignore that key, so its holder also checks that the other voters have a quorum.
  */
 import { randomBytes } from 'node:crypto'
-import { errorMessage } from '../../text/error.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
+import { errorMessage } from '../../values/error.ts'
 import { unavailable } from '../error.ts'
 import { type MemberView, withEtcd } from '../host.ts'
 import { readRecords } from '../registry.ts'

@@ -4,7 +4,7 @@
  */
 import { sign } from 'node:crypto'
 import { existsSync, readFileSync } from 'node:fs'
-import { writeAtomic } from '../../text/file.ts'
+import { writeAtomic } from '../../files/file.ts'
 import type { ClusterFiles } from '../membership.ts'
 
 const tags = {

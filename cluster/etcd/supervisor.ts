@@ -1,8 +1,8 @@
 /** Keeps the etcd of this host as the roster says. It needs no key of the authority. */
 import { existsSync } from 'node:fs'
-import { errorMessage } from '../../text/error.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
 import { StoreError } from '../../topology/error.ts'
+import { errorMessage } from '../../values/error.ts'
 import { unavailable } from '../error.ts'
 import type { ClusterDependencies } from '../host.ts'
 import { type ClusterMembership, publicAddressOf, tlsFilesOf } from '../membership.ts'

@@ -1,5 +1,5 @@
 /** etcd's rules for a change of its version. */
-import type { VersionConflict } from '../../text/problem/voter.ts'
+import type { VersionConflict } from '../../problems/voter.ts'
 import { minorOf } from './binary.ts'
 import type { StoredCluster } from './database.ts'
 

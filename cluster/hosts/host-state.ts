@@ -5,12 +5,11 @@
 import type { Links } from '../../datapath/link.ts'
 import { lostGroups, renewGroups } from '../../driver/model/policy/security-group.ts'
 import { isContainerLink } from '../../gateway/host/interface.ts'
+import type { Problem } from '../../problems/index.ts'
 import type { Clock } from '../../runtime/clock.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore, type Source } from '../../runtime/trigger.ts'
-import { hasCode } from '../../text/error.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import { isStoreOutage } from '../../topology/error.ts'
 import {
   awaitedHosts,
@@ -22,6 +21,7 @@ import {
 } from '../../topology/recovery.ts'
 import { byName, referrers } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
+import { hasCode } from '../../values/error.ts'
 
 const limits = {
   /** How long the allocation of addresses waits for hosts that do not write back. */

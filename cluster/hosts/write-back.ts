@@ -10,17 +10,16 @@
  * or of an earlier version.
  */
 import createDebug from 'debug'
-import type { Links } from '../../datapath/link.ts'
 import {
   cleanUpSteps,
   type Step,
   type WriteBackPlan,
   writeBackSteps,
   writeShares,
-} from '../../driver/recovery/write-back.ts'
-import { errorMessage } from '../../text/error.ts'
+} from '../../backup/write-back.ts'
+import type { Links } from '../../datapath/link.ts'
+import type { Problem } from '../../problems/index.ts'
 import { escapeControls } from '../../text/escape.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import { StoreError } from '../../topology/error.ts'
 import {
   awaitedHosts,
@@ -34,6 +33,7 @@ import { recoveryId } from '../../topology/schema/host.ts'
 import type { WriteBack } from '../../topology/store/etcd/store.ts'
 import { limits as queueLimits } from '../../topology/store/queue.ts'
 import type { Draft, Reader, Store } from '../../topology/store/store.ts'
+import { errorMessage } from '../../values/error.ts'
 import { removeHost } from './removal.ts'
 
 const log = createDebug('midonet:host')

@@ -4,8 +4,8 @@
  * their addresses without a quorum. One of them then starts a new generation.
  */
 import { isIP } from 'node:net'
-import { underlayAddress } from '../../agent/host/underlay.ts'
 import type { ClusterRequest } from '../../api/cluster.ts'
+import { underlayAddress } from '../../core/host/underlay.ts'
 import { poll } from '../../runtime/wait.ts'
 import { canonicalAddress } from '../../topology/cidr.ts'
 import { exchangeWith } from '../access/exchange.ts'

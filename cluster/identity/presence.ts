@@ -6,8 +6,8 @@
  *   another address in the subnet, same MAC     the member, which takes that address unless a twin has the old one
  *   another MAC, or a twin at the old address   a copy, until an operator decides
  */
-import { interfacesOf } from '../../agent/host/host.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import { interfacesOf } from '../../core/host/host.ts'
+import type { Problem } from '../../problems/index.ts'
 import { addressOf, subnetOf } from '../../topology/cidr.ts'
 import { findPlace, sourceOfDefaultRoute } from '../checks.ts'
 import { discardKey } from '../encryption/key.ts'

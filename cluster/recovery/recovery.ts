@@ -1,13 +1,13 @@
 /** `recover`, `restore` and `rotate`: the ways in which a member becomes the only voter of a new generation. */
 
 import type { ClusterRequest } from '../../api/cluster.ts'
-import { errorMessage } from '../../text/error.ts'
-import { writeSecretFile } from '../../text/file.ts'
-import { formatProblem } from '../../text/problem/index.ts'
+import { writeSecretFile } from '../../files/file.ts'
+import { formatProblem } from '../../problems/index.ts'
 import { ledgerFormat } from '../../topology/host-format.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { exportText, importText } from '../../topology/store/transfer.ts'
+import { errorMessage } from '../../values/error.ts'
 import { requireLedger } from '../access/amendment.ts'
 import { changeCredentials } from '../access/credential-change.ts'
 import { amendRoster } from '../access/draft.ts'

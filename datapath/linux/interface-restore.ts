@@ -5,8 +5,8 @@
  *   midonet:{"up":false,"ipv6":true,…}      the original alias is one of the fields
  */
 import { readFileSync, writeFileSync } from 'node:fs'
+import { isVethName, tunnelKindOf } from '../../names/interface-name.ts'
 import { parseCidr6 } from '../../packet/address6.ts'
-import { isVethName, tunnelKindOf } from '../../text/interface-name.ts'
 import { ip6Bytes, ip6Text } from './ip6-bytes.ts'
 import {
   decodeAttributes,

@@ -9,7 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { wordsOf6 } from '../../packet/address6.ts'
 import { checksum } from '../../packet/checksum.ts'
-import { hasCode } from '../../text/error.ts'
+import { hasCode } from '../../values/error.ts'
 import { check, close, connect, socket } from './syscall.ts'
 
 /** The pauses between the echo requests, which add up to about three seconds. */

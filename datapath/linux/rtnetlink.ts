@@ -7,7 +7,7 @@ import { readFileSync, writeFileSync, writeSync } from 'node:fs'
 import { formatMac, parseCidr, parseMac } from '../../packet/address.ts'
 import { parseCidr6 } from '../../packet/address6.ts'
 import { writeU32, writeU48 } from '../../packet/bytes.ts'
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage } from '../../values/error.ts'
 import {
   type AddressOptions,
   type HostRoute,

@@ -1,7 +1,8 @@
 /** The web console, `midonet ps` and `midonet inspect` as a feature of the agent. */
-import type { Feature } from '../../agent/core.ts'
+
 import { consoleRoutes } from '../../api/console.ts'
 import { inspectRoutes } from '../../api/inspect.ts'
+import type { Feature } from '../../core/core.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { FlowsFeature } from '../../traffic/history/feature.ts'
 import type { StatusSections } from '../status/status.ts'

@@ -1,8 +1,8 @@
 /** `midonet events` as a feature of the agent. */
 import { join } from 'node:path'
-import type { Core, Feature } from '../../agent/core.ts'
-import { version } from '../../agent/version.ts'
 import { eventRoutes } from '../../api/diagnostics.ts'
+import type { Core, Feature } from '../../core/core.ts'
+import { version } from '../../core/version.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Occurrence } from './event.ts'
 import { EventHistory } from './history.ts'

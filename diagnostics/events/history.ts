@@ -3,11 +3,11 @@
  * is full. The file is not synchronized, so a crash of the host may lose the last events.
  */
 import { appendFileSync, renameSync } from 'node:fs'
+import { fromJsonLines, readIfExists, toJsonLines } from '../../files/file.ts'
+import type { Names } from '../../names/names.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
-import { fieldsOf } from '../../text/fields.ts'
-import { fromJsonLines, readIfExists, toJsonLines } from '../../text/file.ts'
-import type { Names } from '../../text/names.ts'
+import { fieldsOf } from '../../values/fields.ts'
 import { type EventFilter, type EventsResponse, type HistoryEvent, mentions } from './event.ts'
 
 /** The size of the history. */

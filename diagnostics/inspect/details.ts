@@ -8,7 +8,7 @@ import type {
   Inspected,
   RecentConnections,
 } from '../../api/inspect-view.ts'
-import type { Names } from '../../text/names.ts'
+import type { Names } from '../../names/names.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { involves, publishedVips } from './connections.ts'

@@ -1,6 +1,5 @@
 /** The backend of `midonet ps` and `midonet inspect`. */
 
-import type { Core } from '../../agent/core.ts'
 import { ApiError } from '../../api/error.ts'
 import type { InspectedObjects, InspectRequest, InspectSource } from '../../api/inspect.ts'
 import type {
@@ -9,16 +8,17 @@ import type {
   Inspected,
   Selected,
 } from '../../api/inspect-view.ts'
+import type { Core } from '../../core/core.ts'
 import { severalContainers } from '../../driver/container/select.ts'
-import { errorMessage } from '../../text/error.ts'
-import { describeDependence } from '../../text/problem/shares.ts'
+import { describeDependence } from '../../problems/shares.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { hostOnlySubnets } from '../../topology/host-access.ts'
 import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
+import { findContainer, listContainersFor } from '../../trace/docker-lookup.ts'
+import { errorMessage } from '../../values/error.ts'
 import type { Reports } from '../console/reports.ts'
 import { trafficOf } from '../console/traffic.ts'
-import { findContainer, listContainersFor } from '../trace/docker-lookup.ts'
 import { describeObject } from './details.ts'
 import { type ClusterInventory, listContainersOf, listInventory } from './inventory.ts'
 import { idPrefixMin, lookUp, namesOf, unknownName } from './lookup.ts'

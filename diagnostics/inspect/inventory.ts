@@ -14,7 +14,7 @@ import type {
 import { type Selector, serviceFields } from '../../driver/container/select.ts'
 import { portBindingsOf } from '../../driver/model/ports/port-binding.ts'
 import { networkEgress } from '../../gateway/uplink/egress.ts'
-import { displayName, type Names } from '../../text/names.ts'
+import { displayName, type Names } from '../../names/names.ts'
 import { addressOf, canonicalAddress, withPort } from '../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import { isOfService } from '../../topology/generated.ts'

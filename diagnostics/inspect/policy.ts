@@ -1,8 +1,8 @@
 /** The policy in force on a port or network. It is read from the chains that packets traverse. */
 
 import type { Bandwidth, EndpointDetails, PolicyRule } from '../../api/inspect-view.ts'
+import type { Names } from '../../names/names.ts'
 import { chainOf, listDirectionOf } from '../../policy/decision.ts'
-import type { Names } from '../../text/names.ts'
 import { isHoldChain, isHoldEgressChain, parseMemberChain } from '../../topology/generated.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { isolationChain } from '../../topology/icc.ts'
@@ -12,7 +12,7 @@ import { openChainId } from '../../topology/policy/ids.ts'
 import { policyInForce } from '../../topology/policy/in-force.ts'
 import { storedListOf } from '../../topology/policy/stored.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { memberOfChain } from '../trace/deny-reason.ts'
+import { memberOfChain } from '../../trace/deny-reason.ts'
 import { describeRule, isCatchAll, isUnconditional } from './rule-text.ts'
 
 /** The simulator drops a packet whose jumps are nested more deeply. */

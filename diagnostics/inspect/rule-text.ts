@@ -1,10 +1,11 @@
 /** Rules in words, with every field of their conditions. */
+
+import { displayName, type Names } from '../../names/names.ts'
 import { protoIcmp, protoIcmpv6 } from '../../packet/extract.ts'
-import { displayName, type Names } from '../../text/names.ts'
 import { formatPortList } from '../../text/port-list.ts'
 import type { Condition, Rule, RuleAction } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { describeCondition } from '../trace/deny-reason.ts'
+import { describeCondition } from '../../trace/deny-reason.ts'
 
 const etherTypeNames: Readonly<Record<number, string>> = {
   2048: 'IPv4',

@@ -1,8 +1,8 @@
 /** The load balancers in the status, and their problems. */
-import { findObject } from '../../driver/neutron/objects/cloud.ts'
-import { displayName, type Names } from '../../text/names.ts'
-import type { FlowStateCause } from '../../text/problem/balancer.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import { findObject } from '../../api/neutron-objects/cloud.ts'
+import { displayName, type Names } from '../../names/names.ts'
+import type { FlowStateCause } from '../../problems/balancer.ts'
+import type { Problem } from '../../problems/index.ts'
 import { addressOf, isIpv6 } from '../../topology/cidr.ts'
 import { isOfService } from '../../topology/generated.ts'
 import { groupBy } from '../../topology/group-by.ts'

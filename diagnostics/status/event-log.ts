@@ -3,10 +3,10 @@
  * only if two consecutive checks find it. The same events go to the history of `midonet events`.
  */
 
-import { version } from '../../agent/version.ts'
+import { version } from '../../core/version.ts'
+import { formatProblem, type Problem } from '../../problems/index.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { escapeControls } from '../../text/escape.ts'
-import { formatProblem, type Problem } from '../../text/problem/index.ts'
 import type { Occurrence } from '../events/event.ts'
 import type { StatusDependencies } from './collect.ts'
 

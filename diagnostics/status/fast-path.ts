@@ -1,5 +1,5 @@
 /** The setting and the status key of the fast path, which stay valid although version 0.2.0 removed the feature. */
-import type { Settings } from '../../agent/settings.ts'
+import type { Settings } from '../../core/settings.ts'
 
 /** The entry `fastPath` of the status, in the shape that version 0.1.0 released. */
 export interface FastPathStatus {

@@ -1,6 +1,7 @@
 /** `midonet status`, the metrics and the event log as a feature of the agent. */
-import type { Core, Feature } from '../../agent/core.ts'
+
 import { metricsRoutes, statusRoutes } from '../../api/diagnostics.ts'
+import type { Core, Feature } from '../../core/core.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
 import type { TrafficFeature } from '../../traffic/feature.ts'

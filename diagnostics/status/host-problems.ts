@@ -1,12 +1,12 @@
 /** Detection of problems in the host's own interfaces and routes, and in the paths to other hosts. */
 
-import { underlayAddress } from '../../agent/host/underlay.ts'
 import { portRemedy, tunnelRemedy, zoneBetween, zonesOf } from '../../cluster/tunnels.ts'
+import { underlayAddress } from '../../core/host/underlay.ts'
 import { findOverlaps, type TakenSpace } from '../../driver/model/network/subnet.ts'
 import type { PathStatus } from '../../forwarder/path-probe.ts'
-import { tunnelName } from '../../text/interface-name.ts'
-import { displayName, type Names } from '../../text/names.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import { tunnelName } from '../../names/interface-name.ts'
+import { displayName, type Names } from '../../names/names.ts'
+import type { Problem } from '../../problems/index.ts'
 import { withPort } from '../../topology/cidr.ts'
 import type { Host } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'

@@ -1,12 +1,12 @@
 /** The metrics that are sampled from the current state at each scrape. */
 
-import { capacityOf } from '../../agent/host/capacity.ts'
-import { version } from '../../agent/version.ts'
+import { capacityOf } from '../../core/host/capacity.ts'
+import { version } from '../../core/version.ts'
 import type { PortUse } from '../../forwarder/offload/migration.ts'
+import { displayName, type Names } from '../../names/names.ts'
+import { describeProblems } from '../../problems/index.ts'
 import type { LoopCounters } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { displayName, type Names } from '../../text/names.ts'
-import { describeProblems } from '../../text/problem/index.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'

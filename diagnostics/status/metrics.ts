@@ -2,18 +2,18 @@
 import { Counter, exponentialBuckets, Gauge, Histogram, Registry } from 'prom-client'
 import type { Denial } from '../../forwarder/observe/denials.ts'
 import type { TrafficReport } from '../../forwarder/observe/report.ts'
+import { displayName } from '../../names/names.ts'
+import { policyOptionNames } from '../../names/option-names.ts'
 import { listDirectionOf } from '../../policy/decision.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { escapeControls } from '../../text/escape.ts'
-import { displayName } from '../../text/names.ts'
-import { policyOptionNames } from '../../text/option-names.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Direction } from '../../topology/policy/entry.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { memberOfChain } from '../../trace/deny-reason.ts'
 import type { DeniedLookup } from '../../traffic/denied-lookups.ts'
-import { memberOfChain } from '../trace/deny-reason.ts'
 import {
   type Measured,
   type MetricsDependencies,

@@ -4,9 +4,9 @@
  */
 import { composeVersionOf } from '../../driver/container/record.ts'
 import type { DockerNetwork } from '../../driver/engine/docker.ts'
+import type { Names } from '../../names/names.ts'
+import { andMore } from '../../problems/catalog.ts'
 import { escapeControls } from '../../text/escape.ts'
-import type { Names } from '../../text/names.ts'
-import { andMore } from '../../text/problem/catalog.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Network } from '../../topology/model.ts'
 import { composeFormOf, networkNameKey } from '../../topology/named-network.ts'

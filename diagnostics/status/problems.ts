@@ -1,11 +1,11 @@
 /** The problems that no component has, because they follow from the worker's status and from the store. */
-import type { Core } from '../../agent/core.ts'
-import { thisHost } from '../../agent/host/host.ts'
+import type { Core } from '../../core/core.ts'
+import { thisHost } from '../../core/host/host.ts'
 import { takenByHost } from '../../driver/model/network/subnet.ts'
 import { findDisconnected } from '../../driver/reconcile/diagnostics.ts'
+import type { Names } from '../../names/names.ts'
+import type { Problem } from '../../problems/index.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import type { Names } from '../../text/names.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import { findBalancerProblems } from './balancers.ts'
 import {
   findOverlapProblems,

@@ -4,8 +4,8 @@
  */
 import type { DockerContainer } from '../../driver/engine/docker.ts'
 import { isRoutingMesh } from '../../driver/reconcile/policy-problems.ts'
+import { andMore } from '../../problems/catalog.ts'
 import { escapeControls } from '../../text/escape.ts'
-import { andMore } from '../../text/problem/catalog.ts'
 import { isEnforced } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
 

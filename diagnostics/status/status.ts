@@ -1,19 +1,19 @@
 /** The status document and its full text form, which `midonet status --verbose` prints. */
 
-import type { DatapathStatus, ForwardingStatus } from '../../agent/worker/supervisor.ts'
+import type { SessionStatus } from '../../bgp/speakers.ts'
 import { type EncryptionStatus, summarizeEncryption } from '../../cluster/encryption/status.ts'
 import type { ClusterSummary } from '../../cluster/monitor.ts'
-import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
-import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
+import type { DatapathStatus, ForwardingStatus } from '../../core/worker/supervisor.ts'
 import type { DnsForwarderStatus } from '../../policy/dns/forwarder/feature.ts'
+import { type FlowStateCause, flowStateText } from '../../problems/balancer.ts'
+import type { ProblemDetail } from '../../problems/index.ts'
+import type { Repair } from '../../problems/repair.ts'
 import { duration } from '../../text/duration.ts'
 import { joinLines } from '../../text/escape.ts'
-import { type FlowStateCause, flowStateText } from '../../text/problem/balancer.ts'
-import type { ProblemDetail } from '../../text/problem/index.ts'
-import type { Repair } from '../../text/repair.ts'
 import { table } from '../../text/table.ts'
 import { withPort } from '../../topology/cidr.ts'
 import type { EgressMode } from '../../topology/schema/docker.ts'
+import type { VtepStatus } from '../../vtep/controllers.ts'
 import type { FastPathStatus } from './fast-path.ts'
 
 /** A network's entry in the status. */

@@ -12,15 +12,15 @@ import {
   type NamespaceFile,
   type OpenContainer,
 } from '../../datapath/link.ts'
-import { errorMessage } from '../../text/error.ts'
-import { replaceKnownIds } from '../../text/names.ts'
-import { formatProblem } from '../../text/problem/index.ts'
+import { replaceKnownIds } from '../../names/names.ts'
+import { formatProblem } from '../../problems/index.ts'
 import { hostCidr } from '../../topology/cidr.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { dnsProxyAddressFor } from '../../topology/policy/dns-proxy.ts'
 import { everyAddress, loopback6 } from '../../topology/published.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import type { Revision } from '../../topology/store/store.ts'
+import { errorMessage } from '../../values/error.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { within } from '../error.ts'
 import { bindEndpoint, requireNetwork } from '../model/endpoint/endpoint.ts'

@@ -1,8 +1,8 @@
 /** CNI errors. Codes below 100 come from the specification, and the others are specific to MidoNet. */
 
 import { LinkError } from '../../datapath/link.ts'
-import { errorMessage } from '../../text/error.ts'
 import { StoreError, TopologyError } from '../../topology/error.ts'
+import { errorMessage } from '../../values/error.ts'
 import { DriverError } from '../error.ts'
 
 /** Error codes from section "Error" of CNI specification 1.1. Codes from 101 are specific to MidoNet. */

@@ -5,9 +5,9 @@
  * attachment becomes an endpoint. Networks of the same name share a bridge, a gateway and pools across hosts.
  */
 import { createHash } from 'node:crypto'
+import { networkOptionNames } from '../../names/option-names.ts'
 import { formatIp, networkOf, parseCidr, parseIp } from '../../packet/address.ts'
 import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
-import { networkOptionNames } from '../../text/option-names.ts'
 import { isReadByAll, policyFormat } from '../../topology/host-format.ts'
 import { releaseAddress, releasePool, requestAddress, requestPool } from '../../topology/ipam.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'

@@ -3,8 +3,7 @@
  * attachment is given the DNS proxy without a setting of the user's.
  */
 
-import { fieldsOf } from '../../text/fields.ts'
-import { groupsWithPolicy } from '../../text/problem/docker.ts'
+import { groupsWithPolicy } from '../../problems/docker.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { directions } from '../../topology/policy/entry.ts'
 import {
@@ -18,6 +17,7 @@ import {
   withoutReferences,
 } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { fieldsOf } from '../../values/fields.ts'
 import { needsDnsProxy } from '../model/policy/dns.ts'
 import { checkPolicy, type PolicySources, resolvePolicy } from '../model/policy/effective.ts'
 import { CniError } from './error.ts'

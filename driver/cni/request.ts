@@ -1,8 +1,8 @@
 /** Schemas of the requests from `midonet-cni` and of the CNI network configuration. */
 
 import { z } from 'zod'
+import { readBoolean } from '../../names/option-names.ts'
 import { parseMac } from '../../packet/address.ts'
-import { readBoolean } from '../../text/option-names.ts'
 import { burstKbMin } from '../../topology/limits.ts'
 import { type Direction, EntryError } from '../../topology/policy/entry.ts'
 import { type Policy, parseList } from '../../topology/policy/list.ts'

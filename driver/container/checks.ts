@@ -1,10 +1,11 @@
 /** The settings of running containers that never reach the driver, and that are therefore reported. */
+
+import { describeOldCompose } from '../../problems/container.ts'
+import type { Problem } from '../../problems/index.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
-import { describeOldCompose } from '../../text/problem/container.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DockerContainer } from '../engine/docker.ts'

@@ -1,6 +1,6 @@
 /** The decision about an endpoint, checked against the topology. Join and the loop in pending.ts share it. */
-import { policyOptionNames } from '../../text/option-names.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import { policyOptionNames } from '../../names/option-names.ts'
+import type { Problem } from '../../problems/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { otherEndpointsOf } from '../../topology/policy/in-force.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'

@@ -5,14 +5,15 @@
  * A label that equals that of the image may be the image's choice, or the user's after `docker commit`. It therefore
  * applies only where it cannot allow more than the container would be allowed without it.
  */
-import { errorMessage } from '../../text/error.ts'
-import { policyOptionNames } from '../../text/option-names.ts'
-import { groupsWithPolicy } from '../../text/problem/docker.ts'
-import type { Problem } from '../../text/problem/index.ts'
+
+import { policyOptionNames } from '../../names/option-names.ts'
+import { groupsWithPolicy } from '../../problems/docker.ts'
+import type { Problem } from '../../problems/index.ts'
 import type { Network } from '../../topology/model.ts'
 import { findUncovered } from '../../topology/policy/cover.ts'
 import { type Direction, directions } from '../../topology/policy/entry.ts'
 import { hasLists, type Policy } from '../../topology/policy/list.ts'
+import { errorMessage } from '../../values/error.ts'
 import { DriverError } from '../error.ts'
 import type { Filters } from '../model/endpoint/refilter.ts'
 import { groupsKey, readEndpointOptions, readGroups } from '../model/options/options.ts'

@@ -7,11 +7,11 @@
  *   neither               the container is unknown, and pending.ts takes over
  */
 import { LRUCache } from 'lru-cache'
+import type { Problem } from '../../problems/index.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { orAfter } from '../../runtime/wait.ts'
-import { errorMessage } from '../../text/error.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
+import { errorMessage } from '../../values/error.ts'
 import type { DockerContainer } from '../engine/docker.ts'
 import type { KnownEngine } from '../engine/known-engine.ts'
 import type { DockerMirror } from '../engine/mirror.ts'

@@ -1,5 +1,5 @@
 /** The keys of the container labels that MidoNet reads, and the keys that a user has probably meant as one of them. */
-import { containerOptionNames, policyOptionNames } from '../../text/option-names.ts'
+import { containerOptionNames, policyOptionNames } from '../../names/option-names.ts'
 import { closest } from '../../text/typing.ts'
 
 const prefix = 'org.midonet.'

@@ -3,13 +3,14 @@
  * This loop decides about each endpoint again when a listing shows its container, opens the closed ones, and reports
  * the labels that have no effect. An endpoint whose filters prove invalid stays closed.
  */
+
+import { displayName } from '../../names/names.ts'
+import type { Problem } from '../../problems/index.ts'
 import type { Findings } from '../../runtime/health.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore } from '../../runtime/trigger.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
-import { displayName } from '../../text/names.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import { isHoldChain } from '../../topology/generated.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'

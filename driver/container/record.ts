@@ -3,7 +3,7 @@
  * of Compose. An image can set any label, so those labels select what commands display, and never what a list matches.
  */
 import { z } from 'zod'
-import { jobLabel, jobNetworkName, jobServiceLabel } from '../../text/job.ts'
+import { jobLabel, jobNetworkName, jobServiceLabel } from '../../names/job.ts'
 import type { DockerContainer, DockerNetwork } from '../engine/docker.ts'
 import { readRequest } from '../request.ts'
 import { isMidonetLabel } from './label-keys.ts'

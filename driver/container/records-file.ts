@@ -5,7 +5,7 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
-import { fromJsonLines, readIfExists } from '../../text/file.ts'
+import { fromJsonLines, readIfExists } from '../../files/file.ts'
 import { groupsKey } from '../model/options/options.ts'
 import type { Remembered } from './remembered.ts'
 

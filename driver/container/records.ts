@@ -4,10 +4,10 @@
  */
 import { join } from 'node:path'
 import { LRUCache } from 'lru-cache'
+import { toJsonLines } from '../../files/file.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
-import { toJsonLines } from '../../text/file.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
 import { hold } from '../model/endpoint/refilter.ts'

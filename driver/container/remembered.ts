@@ -3,7 +3,7 @@
  * recreates a network. An updater replaces a container with a copy of what Docker knows, which lacks restored options.
  * The copy of a Compose service is recognized by the hash of its configuration and by its name, which no image can set.
  */
-import { containerOptionNames, policyOptionNames } from '../../text/option-names.ts'
+import { containerOptionNames, policyOptionNames } from '../../names/option-names.ts'
 import { isDerivedMac } from '../model/endpoint/mac.ts'
 import type { Attachment, Container, Options } from './record.ts'
 

@@ -1,7 +1,7 @@
 /** The meaning of a name in all commands: a container, a network, a service or a project, in this order. */
 import { ApiError } from '../../api/error.ts'
 import type { Selected } from '../../api/inspect-view.ts'
-import { displayName, type Names } from '../../text/names.ts'
+import { displayName, type Names } from '../../names/names.ts'
 import { closest } from '../../text/typing.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'

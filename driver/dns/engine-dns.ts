@@ -4,12 +4,13 @@
  * a DNS server of its own. Docker passes no DNS servers to the driver of an internal network, so Join takes them from
  * the container's record.
  */
+
+import { readIfExists } from '../../files/file.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import type { Findings } from '../../runtime/health.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
-import { readIfExists } from '../../text/file.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { resolvConf } from '../../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'

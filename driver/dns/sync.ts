@@ -8,15 +8,15 @@
  */
 
 import { setImmediate } from 'node:timers/promises'
+import type { Problem } from '../../problems/index.ts'
 import type { Findings } from '../../runtime/health.ts'
 import type { Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore } from '../../runtime/trigger.ts'
-import { errorMessage, hasCode } from '../../text/error.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import type { DeadHosts } from '../../topology/liveness.ts'
 import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
+import { errorMessage, hasCode } from '../../values/error.ts'
 import type { Containers } from '../container/containers.ts'
 import type { Container } from '../container/record.ts'
 import type { DriverState } from '../context.ts'

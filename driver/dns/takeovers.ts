@@ -6,11 +6,11 @@
  * The record belongs to the host's network, so it outlasts a restart of either container and of either agent.
  */
 import { isDeepStrictEqual } from 'node:util'
+import type { Problem } from '../../problems/index.ts'
 import type { Clock } from '../../runtime/clock.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore } from '../../runtime/trigger.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import { isReadByAll, takeoverFormat } from '../../topology/host-format.ts'
 import { hostNamer } from '../../topology/host-name.ts'
 import type { DeadHosts } from '../../topology/liveness.ts'

@@ -1,10 +1,10 @@
 /** The DNS settings of dockerd. Its API does not show them, so they are read from its command line and its file. */
 import { statSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
-import { errorMessage } from '../../text/error.ts'
-import { fieldsOf } from '../../text/fields.ts'
-import { readIfExists } from '../../text/file.ts'
+import { readIfExists } from '../../files/file.ts'
 import { parseJson } from '../../text/json.ts'
+import { errorMessage } from '../../values/error.ts'
+import { fieldsOf } from '../../values/fields.ts'
 
 /** The defaults that dockerd gives to containers without their own. */
 export interface DaemonDns {

@@ -6,11 +6,11 @@
 
 import { existsSync } from 'node:fs'
 import Dockerode from 'dockerode'
+import { jobLabel, jobNameLabel, jobNetworkName, jobOfNetwork } from '../../names/job.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
-import { errorMessage, hasCode } from '../../text/error.ts'
-import { fieldsOf } from '../../text/fields.ts'
-import { jobLabel, jobNameLabel, jobNetworkName, jobOfNetwork } from '../../text/job.ts'
 import { canonicalAddress, formatBlock, parseBlock } from '../../topology/cidr.ts'
+import { errorMessage, hasCode } from '../../values/error.ts'
+import { fieldsOf } from '../../values/fields.ts'
 import { within } from '../error.ts'
 import { type DockerEvents, subscribe } from './docker-events.ts'
 import {

@@ -6,14 +6,14 @@
  * `listFresh` may justify a deletion.
  */
 
+import type { Names } from '../../names/names.ts'
+import type { Problem } from '../../problems/index.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import type { Findings } from '../../runtime/health.ts'
 import { idle, type Loop, type LoopSettings } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, type Source } from '../../runtime/trigger.ts'
 import { orAfter, until } from '../../runtime/wait.ts'
-import type { Names } from '../../text/names.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { ChangeBatch, Store } from '../../topology/store/store.ts'

@@ -1,6 +1,6 @@
 /** The one table of the names of networks, containers and Swarm services, from Docker and from the store. */
 import { LRUCache } from 'lru-cache'
-import { lookUpNames, type Names } from '../../text/names.ts'
+import { lookUpNames, type Names } from '../../names/names.ts'
 import { isOfService } from '../../topology/generated.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { endpointOfMember } from '../model/swarm/service-ids.ts'

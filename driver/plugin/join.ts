@@ -7,9 +7,9 @@
 
 import { setImmediate } from 'node:timers/promises'
 import { LinkError, type Links } from '../../datapath/link.ts'
-import { errorMessage } from '../../text/error.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { atStrictest } from '../../topology/policy/stored.ts'
+import { errorMessage } from '../../values/error.ts'
 import { addsFilters, applyDecision, decide, isApplied, repairOf } from '../container/decide.ts'
 import type { Decision } from '../container/filters.ts'
 import type { Owner, Unknown } from '../container/identify.ts'

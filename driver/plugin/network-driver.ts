@@ -5,11 +5,11 @@
 
 import { formatCidr, formatIpv6, networkOf, parseCidr, parseMac } from '../../packet/address.ts'
 import { parseCidr6 } from '../../packet/address6.ts'
-import { errorMessage } from '../../text/error.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { networkNameKey } from '../../topology/named-network.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Draft } from '../../topology/store/store.ts'
+import { errorMessage } from '../../values/error.ts'
 import { type DriverContext, limits } from '../context.ts'
 import { DriverError } from '../error.ts'
 import {

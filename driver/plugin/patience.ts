@@ -3,8 +3,9 @@
  * container wait for most of the time that Docker gives them. Calls that remove something do not wait, because the
  * reconciler completes their work.
  */
-import { cachedByIdentity } from '../../text/cache.ts'
+
 import type { Store } from '../../topology/store/store.ts'
+import { cachedByIdentity } from '../../values/cache.ts'
 import type { Call, CallContext } from './call.ts'
 
 /** How long a transaction waits. It leaves time to respond within the limit of server.ts. */

@@ -1,16 +1,16 @@
 /** The ProgramExternalConnectivity and RevokeExternalConnectivity calls. Port mappings are stored in the endpoint. */
 
 import type { Links } from '../../datapath/link.ts'
+import { displayName, type Names } from '../../names/names.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
-import { errorMessage } from '../../text/error.ts'
-import { displayName, type Names } from '../../text/names.ts'
 import type { Endpoint, PortMapping } from '../../topology/model.ts'
 import { everyAddress, everyIpv4 } from '../../topology/published.ts'
 import { publisherMark } from '../../topology/references.ts'
 import { marked } from '../../topology/referrers.ts'
 import type { Change, Revision } from '../../topology/store/store.ts'
+import { errorMessage } from '../../values/error.ts'
 import type { DriverState } from '../context.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { DriverError } from '../error.ts'

@@ -9,9 +9,9 @@
 import createDebug from 'debug'
 import type { Express, NextFunction, Request, Response } from 'express'
 import express from 'express'
+import { type Names, replaceIds } from '../../names/names.ts'
 import { orAfter } from '../../runtime/wait.ts'
-import { errorMessage } from '../../text/error.ts'
-import { type Names, replaceIds } from '../../text/names.ts'
+import { errorMessage } from '../../values/error.ts'
 import { DriverError, refusalOf, within } from '../error.ts'
 import type { Call, CallContext } from './call.ts'
 

@@ -1,6 +1,6 @@
 /** The share of all objects that one reconciliation pass would delete, as input to the deletion guard. */
 
-import { isVethName } from '../../text/interface-name.ts'
+import { isVethName } from '../../names/interface-name.ts'
 import type { Deletion } from '../../topology/deletion-guard.ts'
 import { referrers } from '../../topology/referrers.ts'
 import { isAttached, isReconciledHere } from './diff.ts'

@@ -2,8 +2,8 @@
  * Detection of networks and containers on this host that have lost connectivity because an operator disabled
  * or deleted a part of their topology. Docker still shows them as healthy.
  */
-import { type Names, replaceKnownIds } from '../../text/names.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import { type Names, replaceKnownIds } from '../../names/names.ts'
+import type { Problem } from '../../problems/index.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'

@@ -1,7 +1,7 @@
 /** Detection of differences between the store, the kernel's links and Docker. These functions are pure. */
 
 import type { Link } from '../../datapath/link.ts'
-import { isVethName, peerVethName } from '../../text/interface-name.ts'
+import { isVethName, peerVethName } from '../../names/interface-name.ts'
 import type { Address, Endpoint, Network, Pool } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import { type DockerNetwork, isDriver } from '../engine/docker.ts'

@@ -1,7 +1,7 @@
 /** The input of a reconciliation pass, and the differences that it finds. */
 
 import type { Link } from '../../datapath/link.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { Selector } from '../container/select.ts'

@@ -1,6 +1,6 @@
 /** The details of Docker's containers that a pass of the reconciler needs beyond the listings. */
 
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage } from '../../values/error.ts'
 import type { Containers } from '../container/containers.ts'
 import { type Attachment, type HostConfig, isStopped } from '../container/record.ts'
 import type { DriverState } from '../context.ts'

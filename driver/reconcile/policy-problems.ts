@@ -1,5 +1,5 @@
 /** Detection of options without effect, and of lists that a container can avoid. These functions are pure. */
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { findBypassed } from '../../topology/policy/in-force.ts'
 import { isEnforced } from '../../topology/policy/list.ts'

@@ -9,14 +9,14 @@
  */
 
 import type { HostEvent } from '../../datapath/link.ts'
+import type { Problem } from '../../problems/index.ts'
 import type { Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onLinks, type Source } from '../../runtime/trigger.ts'
-import { errorMessage } from '../../text/error.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Draft } from '../../topology/store/store.ts'
+import { errorMessage } from '../../values/error.ts'
 import { removeAttachment, removeNetwork } from '../cni/network.ts'
 import type { Containers } from '../container/containers.ts'
 import type { DriverState } from '../context.ts'

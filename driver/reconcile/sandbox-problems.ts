@@ -1,11 +1,11 @@
 /** Detection of wrong addresses and missing routes inside the network namespaces of containers. */
 
 import { setImmediate } from 'node:timers/promises'
-import { errorMessage } from '../../text/error.ts'
 import { isIpv6 } from '../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { errorMessage } from '../../values/error.ts'
 import type { ReadSandbox, SandboxState, Snapshot, Symptom } from './finding.ts'
 
 /** Reads the namespace of each container for which `isDue` is true, and returns the problems. */

@@ -2,8 +2,8 @@
 
 import type { Link } from '../../datapath/link.ts'
 import { RouteLinks } from '../../datapath/linux/rtnetlink.ts'
-import { hasCode } from '../../text/error.ts'
 import { addressOf } from '../../topology/cidr.ts'
+import { hasCode } from '../../values/error.ts'
 import type { Sandboxes } from '../dns/server.ts'
 import type { ReadSandbox } from './finding.ts'
 

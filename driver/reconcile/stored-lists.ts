@@ -4,12 +4,12 @@
  * and restores and merges.
  */
 
+import { displayName, type Names } from '../../names/names.ts'
+import type { Problem } from '../../problems/index.ts'
+import type { DefaultGap } from '../../problems/stored-list.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
-import { displayName, type Names } from '../../text/names.ts'
-import type { Problem } from '../../text/problem/index.ts'
-import type { DefaultGap } from '../../text/problem/stored-list.ts'
 import { isReadByAll, storedListFormat } from '../../topology/host-format.ts'
 import type { Endpoint, PolicyList } from '../../topology/model.ts'
 import { EntryError } from '../../topology/policy/entry.ts'

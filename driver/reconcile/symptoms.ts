@@ -1,5 +1,5 @@
 /** Confirmation of problems. A container that starts or stops is briefly inconsistent, which is not a problem. */
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
 import type { Symptom } from './finding.ts'
 
 interface Seen {

@@ -5,14 +5,14 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
+import type { Problem } from '../../problems/index.ts'
 import type { Findings } from '../../runtime/health.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore } from '../../runtime/trigger.ts'
-import { errorMessage } from '../../text/error.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import { isOfService } from '../../topology/generated.ts'
 import type { Change, Reader, Store } from '../../topology/store/store.ts'
+import { errorMessage } from '../../values/error.ts'
 import { isMidonetLabel } from '../container/label-keys.ts'
 import type { DockerEvent } from '../engine/docker-events.ts'
 import type { DockerService } from '../engine/docker-swarm.ts'

@@ -10,9 +10,9 @@
  */
 
 import type { Links } from '../../datapath/link.ts'
-import { errorMessage, reportedElsewhere } from '../../text/error.ts'
 import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
+import { errorMessage, reportedElsewhere } from '../../values/error.ts'
 import type { DriverContext } from '../context.ts'
 import { deleteEndpoint } from '../model/endpoint/endpoint.ts'
 import { createNetwork, freeNetwork, restoreNetwork } from '../model/network/network.ts'

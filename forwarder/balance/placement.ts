@@ -1,9 +1,10 @@
 /** The decision whether the datapath balances a router's connections. All hosts reach the same result. */
+
+import type { FlowStateCause } from '../../problems/balancer.ts'
 import { balancersOf } from '../../simulator/balancer/addresses.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { Filtered, VirtualRouter, VirtualRouterPort } from '../../simulator/device/device.ts'
 import { summaryOf } from '../../simulator/port/tracked.ts'
-import type { FlowStateCause } from '../../text/problem/balancer.ts'
 import { balancingFormat } from '../../topology/host-format.ts'
 import type { Host } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'

@@ -4,8 +4,8 @@ import type { Pools, PoolTable } from '../../datapath/pools.ts'
 import type { PoolChoice } from '../../packet/ct.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
 import { ipDstWord, ipSrcWord, portsWord, tpPorts } from '../../packet/key-fields.ts'
+import type { Problem } from '../../problems/index.ts'
 import type { VirtualBalancer, VirtualMember, VirtualVip } from '../../simulator/device/balancer.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import { divideSlots, numberOf } from './slots.ts'
 
 interface Written {

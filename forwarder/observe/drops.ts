@@ -4,9 +4,9 @@ import { formatIp } from '../../packet/address.ts'
 import { addressAt, formatWords6 } from '../../packet/address6.ts'
 import { etherTypeIpv6 } from '../../packet/extract.ts'
 import { etherType, ipDst, ipDstWord, tpDst } from '../../packet/key-fields.ts'
+import type { Problem } from '../../problems/index.ts'
 import { type Reason, reasonLabel } from '../../simulator/explain/reason.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import type { SharedPortShortage } from '../snat/blocks.ts'
 
 /** The limits of drop reporting. */

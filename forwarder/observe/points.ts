@@ -10,6 +10,7 @@ import {
   type Sensor,
   type SensorPoint,
 } from '../../datapath/datapath.ts'
+import { jobOfNetwork } from '../../names/job.ts'
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { wordsOf6 } from '../../packet/address6.ts'
 import { protoIcmp, protoIcmpv6, protoTcp } from '../../packet/extract.ts'
@@ -20,7 +21,6 @@ import type { VirtualTopology } from '../../simulator/compile/virtual-topology.t
 import type { VirtualPort } from '../../simulator/device/device.ts'
 import { balancedErrands, errands, readKey } from '../../simulator/device/tunnel-key.ts'
 import { echo4, echo6 } from '../../simulator/state/tuple.ts'
-import { jobOfNetwork } from '../../text/job.ts'
 import { hostCidr } from '../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Endpoint } from '../../topology/model.ts'

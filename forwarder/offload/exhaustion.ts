@@ -1,5 +1,5 @@
 /** Detection of new connections that the datapath drops for lack of SNAT ports. */
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
 
 /** The time for which port exhaustion is reported after the last dropped connection. */
 const reportMs = 60_000

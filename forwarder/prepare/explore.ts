@@ -34,11 +34,11 @@ import {
   writeTpDst,
 } from '../../packet/key-fields.ts'
 import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
+import type { Bound } from '../../problems/shares.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { echo4, echo6 } from '../../simulator/state/tuple.ts'
 import type { Waypoint } from '../../simulator/state/waypoints.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
-import type { Bound } from '../../text/problem/shares.ts'
 import { type GuardedPrediction, hasGuardedPorts, type Prediction, predict } from './predict.ts'
 
 /** The bounds of one search. */

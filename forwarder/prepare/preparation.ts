@@ -1,11 +1,11 @@
 /** Keeps the traffic of this host independent of the agent, and reports what still depends on it. */
 
 import { parseIp } from '../../packet/address.ts'
+import type { Problem } from '../../problems/index.ts'
+import type { Dependence } from '../../problems/shares.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { VirtualBridgePort } from '../../simulator/device/device.ts'
 import { readsServerName } from '../../simulator/device/rule.ts'
-import type { Problem } from '../../text/problem/index.ts'
-import type { Dependence } from '../../text/problem/shares.ts'
 import type { RemoteSenders } from '../offload/remote-senders.ts'
 import { MarkRenewal } from './marks.ts'
 import { OpenPeers } from './open-peers.ts'

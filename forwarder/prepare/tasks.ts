@@ -2,8 +2,9 @@
  * The queue of preparation. A task depends on tags as a flow does, so a change repeats only the tasks that it affects.
  * The scopes take turns, and each has some flows that a large one cannot use up.
  */
+
+import type { Bound } from '../../problems/shares.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
-import type { Bound } from '../../text/problem/shares.ts'
 import type { FlowInstaller } from '../flow/installer.ts'
 import { FlowTable, type Tally } from '../flow/table.ts'
 

@@ -13,6 +13,7 @@ import {
   portsWord,
   tpPorts,
 } from '../../packet/key-fields.ts'
+import type { Problem } from '../../problems/index.ts'
 import { isVlanAware } from '../../simulator/bridge/vlan.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { VirtualBridgePort } from '../../simulator/device/device.ts'
@@ -26,7 +27,6 @@ import {
 import { Handshake, type Progress } from '../../simulator/state/tls-handshake.ts'
 import { numberAt } from '../../simulator/state/tuple.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
-import type { Problem } from '../../text/problem/index.ts'
 import type { PacketContext } from '../packet-context.ts'
 
 /** The limits of one container. */

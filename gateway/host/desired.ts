@@ -1,13 +1,13 @@
 /** The desired state of this host's uplinks and port mappings, computed from the store alone. */
 
 import { isDeepStrictEqual } from 'node:util'
-import { cachedByIdentity } from '../../text/cache.ts'
 import { addressOf, hostCidr, isIpv6, isWithin, subnetOf } from '../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { PortMapping, Uplink } from '../../topology/model.ts'
 import { compareScope, everyAddress, scopeOf } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { encryptedZone, ownTunnelPort, udpPortOf } from '../../topology/tunnel.ts'
+import { cachedByIdentity } from '../../values/cache.ts'
 import { smallestMtu } from '../uplink/addressing.ts'
 import { currentModes, type RoutedAddresses } from '../uplink/egress.ts'
 import { type DirectClients, directClients, hairpinClients } from '../uplink/hairpin.ts'

@@ -4,7 +4,7 @@ import { execFile, spawn } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { settingFile } from '../../datapath/linux/sysctl.ts'
 import { digestTable } from '../../datapath/linux/xtables.ts'
-import { hasCode } from '../../text/error.ts'
+import { hasCode } from '../../values/error.ts'
 import { GatewayError } from '../error.ts'
 
 /** The time and output limits of commands. */

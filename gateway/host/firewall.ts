@@ -5,9 +5,9 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import type { Links } from '../../datapath/link.ts'
+import { isVethName } from '../../names/interface-name.ts'
 import { broadcastOf, formatIp, parseCidr } from '../../packet/address.ts'
-import { isVethName } from '../../text/interface-name.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
 import { subnetOf } from '../../topology/cidr.ts'
 import type { DesiredState, DesiredTunnel } from './desired.ts'
 import type { KernelSettings, Run } from './exec.ts'

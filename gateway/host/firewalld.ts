@@ -4,8 +4,8 @@
  * to both. firewalld allows traffic to published ports, and MidoNet's table blocks the rest.
  */
 
-import { uplinkWildcards } from '../../text/interface-name.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import { uplinkWildcards } from '../../names/interface-name.ts'
+import type { Problem } from '../../problems/index.ts'
 import { GatewayError } from '../error.ts'
 import type { DesiredTunnel } from './desired.ts'
 import { type CommandResult, type Run, runToResult } from './exec.ts'

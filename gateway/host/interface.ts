@@ -4,10 +4,10 @@
  */
 
 import type { HostEvent, HostRoute, InterfaceAddress, Link, Links } from '../../datapath/link.ts'
-import { cachedByIdentity } from '../../text/cache.ts'
-import { isVethName, peerVethName } from '../../text/interface-name.ts'
+import { isVethName, peerVethName } from '../../names/interface-name.ts'
 import { addressOf, cidrsOverlap, isIpv6, subnetOf } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
+import { cachedByIdentity } from '../../values/cache.ts'
 import { cidr6Of } from '../uplink/uplink6.ts'
 import type { DesiredUplink } from './desired.ts'
 import type { KernelSettings } from './exec.ts'

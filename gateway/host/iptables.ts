@@ -9,7 +9,7 @@
  * different variant than `iptables` does, especially when the agent runs in a container.
  */
 import createDebug from 'debug'
-import { uplinkWildcards, wireGuardInterface } from '../../text/interface-name.ts'
+import { uplinkWildcards, wireGuardInterface } from '../../names/interface-name.ts'
 import { GatewayError } from '../error.ts'
 import { type KernelSettings, type Run, runToResult } from './exec.ts'
 import { families, listTable, tokenize } from './iptables-listing.ts'

@@ -6,12 +6,12 @@
  * (chain-tree.ts). The table must have no named set and no map, not even an anonymous `vmap`.
  */
 
+import { uplinkWildcards, vethPrefixes, wireGuardInterface } from '../../names/interface-name.ts'
 import { formatIp, parseIp, parseIpv6 } from '../../packet/address.ts'
-import { cachedByIdentity } from '../../text/cache.ts'
-import { uplinkWildcards, vethPrefixes, wireGuardInterface } from '../../text/interface-name.ts'
 import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from '../../topology/cidr.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
+import { cachedByIdentity } from '../../values/cache.ts'
 import { addTree, type Chains, linesOf, type TreeEntry } from './chain-tree.ts'
 import type { DesiredPortMapping, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
 import { findEgressSource } from './source-address.ts'

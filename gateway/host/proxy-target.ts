@@ -2,12 +2,13 @@
  * The targets of the agent's TCP proxy (driver/host-ports.ts). It serves the IPv6 connections to a published port
  * that the kernel cannot forward: those to ::1, and those for a container without IPv6.
  */
-import { cachedByIdentity } from '../../text/cache.ts'
+
 import { isIpv6 } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { isProxyOpen } from '../../topology/port-proxy.ts'
 import { everyAddress, hostAddressesOverlap, loopback6 } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { cachedByIdentity } from '../../values/cache.ts'
 import type { DesiredState } from './desired.ts'
 
 /** The address and port to which the proxy connects. */

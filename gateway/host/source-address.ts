@@ -3,7 +3,7 @@
  * a routed range, or the router's link address, which stands for all subnets that use NAT.
  */
 import type { Links } from '../../datapath/link.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
 import { addressOf, cidrsOverlap, hostCidr, isIpv6, subnetOf } from '../../topology/cidr.ts'
 import type { Uplink } from '../../topology/model.ts'
 import { sourceAddressOf } from '../../topology/source-address.ts'

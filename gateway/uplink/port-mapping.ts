@@ -6,12 +6,12 @@
  */
 
 import { createHash } from 'node:crypto'
-import { cachedByIdentity } from '../../text/cache.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import type { Endpoint, Network, PortMapping, Uplink, Vip } from '../../topology/model.ts'
 import { compareScope, everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { cachedByIdentity } from '../../values/cache.ts'
 import { attachedNetworks, endpointsIn, servedNetworks } from './link.ts'
 import { uplinkRouters } from './select.ts'
 import { tenantAddressOf } from './tenant-address.ts'

@@ -5,8 +5,8 @@
 
 import { createHash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
+import { vethName } from '../../names/interface-name.ts'
 import { type Cidr, formatIp } from '../../packet/address.ts'
-import { vethName } from '../../text/interface-name.ts'
 import { hostCidr, isIpv6 } from '../../topology/cidr.ts'
 import type { Route, Uplink } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'

@@ -5,9 +5,10 @@
  *
  *   [endpoint, address, [group…], [[name, expiresMs]…]]      [endpoint, address]      [endpoint]
  */
+
+import { fromJsonLines, LineFile, readIfExists } from '../../files/file.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
-import { fromJsonLines, LineFile, readIfExists } from '../../text/file.ts'
 
 /** A name that has resolved to an address, and the Unix time until which the address is kept for it. */
 export type NameExpiry = readonly [name: string, expiresMs: number]

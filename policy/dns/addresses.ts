@@ -11,15 +11,15 @@
  * Only an open address, whose `confirmed` equals its `version`, is returned to a client without a call of the worker.
  */
 
-import { isWorkerDown } from '../../agent/worker/down.ts'
-import { membersOf, type Releasable } from '../../agent/worker/resolved.ts'
+import { isWorkerDown } from '../../core/worker/down.ts'
+import { membersOf, type Releasable } from '../../core/worker/resolved.ts'
 import { assertInvariant } from '../../runtime/invariant.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage } from '../../values/error.ts'
 import { AddressFile, type AddressLine, type NameExpiry } from './address-file.ts'
 import type { ResolvedName } from './lookups.ts'
 

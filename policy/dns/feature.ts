@@ -1,8 +1,8 @@
 /** The DNS proxy as a feature of the agent. */
 
 import { join } from 'node:path'
-import type { Core, Feature } from '../../agent/core.ts'
-import type { Settings } from '../../agent/settings.ts'
+import type { Core, Feature } from '../../core/core.ts'
+import type { Settings } from '../../core/settings.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { resolvConf } from '../../topology/policy/dns-proxy.ts'
 import { RecentContainers } from '../recent.ts'

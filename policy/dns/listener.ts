@@ -4,7 +4,7 @@
  */
 import { createSocket, type Socket as Datagrams } from 'node:dgram'
 import { createServer, type Server, type Socket } from 'node:net'
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage } from '../../values/error.ts'
 import { framed, limits as messageLimits } from './message.ts'
 
 /** The limits of one container's traffic. */

@@ -5,8 +5,8 @@ import { createSocket } from 'node:dgram'
 import { readFileSync } from 'node:fs'
 import { connect, isIP } from 'node:net'
 import { LRUCache } from 'lru-cache'
-import { errorMessage, hasCode } from '../../text/error.ts'
 import { dnsPort, isDnsProxyAddress } from '../../topology/policy/dns-proxy.ts'
+import { errorMessage, hasCode } from '../../values/error.ts'
 import {
   type Answer,
   buildQuery,

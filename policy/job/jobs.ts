@@ -12,21 +12,21 @@ import { LRUCache } from 'lru-cache'
 import { ApiError } from '../../api/error.ts'
 import type { JobEvent } from '../../api/job.ts'
 import type { DockerMirror } from '../../driver/engine/mirror.ts'
-import type { Findings } from '../../runtime/health.ts'
-import type { Loop } from '../../runtime/loop.ts'
-import { KeyedMutex } from '../../runtime/mutex.ts'
-import type { Scope } from '../../runtime/scope.ts'
-import { onEvent } from '../../runtime/trigger.ts'
-import { mapConcurrently } from '../../runtime/wait.ts'
-import { errorMessage, hasCode, reportedElsewhere } from '../../text/error.ts'
 import {
   jobIdPattern,
   jobLabel,
   jobNetworkName,
   jobOfNetwork,
   jobServiceLabel,
-} from '../../text/job.ts'
-import type { Problem } from '../../text/problem/index.ts'
+} from '../../names/job.ts'
+import type { Problem } from '../../problems/index.ts'
+import type { Findings } from '../../runtime/health.ts'
+import type { Loop } from '../../runtime/loop.ts'
+import { KeyedMutex } from '../../runtime/mutex.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onEvent } from '../../runtime/trigger.ts'
+import { mapConcurrently } from '../../runtime/wait.ts'
+import { errorMessage, hasCode, reportedElsewhere } from '../../values/error.ts'
 import { chooseSubnet, jobRanges } from './subnet.ts'
 
 /** The limits of jobs. */

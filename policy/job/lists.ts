@@ -4,10 +4,10 @@
  */
 import { ApiError } from '../../api/error.ts'
 import type { JobRequest } from '../../api/job.ts'
+import { jobNetworkName, jobOfNetwork } from '../../names/job.ts'
+import { policyOptionNames } from '../../names/option-names.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
-import { jobNetworkName, jobOfNetwork } from '../../text/job.ts'
-import { policyOptionNames } from '../../text/option-names.ts'
 import { findLongListObstacle, hostsBefore, storedListFormat } from '../../topology/host-format.ts'
 import { EntryError, parseEntry } from '../../topology/policy/entry.ts'
 import {

@@ -1,9 +1,9 @@
 /** The entries of a job that protect less than they seem to, or that cannot work. */
 import { readFile } from 'node:fs/promises'
-import { hasCode } from '../../text/error.ts'
-import { andMore } from '../../text/problem/catalog.ts'
+import { andMore } from '../../problems/catalog.ts'
 import { addressOf, isWithin } from '../../topology/cidr.ts'
 import { describeLoopback, formatEntry, type PolicyEntry } from '../../topology/policy/entry.ts'
+import { hasCode } from '../../values/error.ts'
 
 const shownMax = 3
 

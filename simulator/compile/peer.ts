@@ -5,10 +5,10 @@
  *  port ─ binding ─ host ─ zoneMember ─ tunnelZone ─ zoneMember ─ this host
  */
 
+import { tunnelName, wireGuardInterface } from '../../names/interface-name.ts'
 import type { Action } from '../../packet/action.ts'
 import { parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { tunnelSourceOf, type UnderlayAddress } from '../../packet/tunnel-source.ts'
-import { tunnelName, wireGuardInterface } from '../../text/interface-name.ts'
 import { probedFormat } from '../../topology/host-format.ts'
 import type { Host, HostFormat, TunnelZone } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'

@@ -4,7 +4,7 @@
  * The packet path passes only a reason's code, which is a constant string and needs no allocation. Codes
  * appear in the API and must not change.
  */
-import { containerOptionNames } from '../../text/option-names.ts'
+import { containerOptionNames } from '../../names/option-names.ts'
 
 interface ReasonEntry {
   /** The description for people. */

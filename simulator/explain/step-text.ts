@@ -1,5 +1,5 @@
 /** The English text of trace steps. */
-import { type Names, replaceIds } from '../../text/names.ts'
+import { type Names, replaceIds } from '../../names/names.ts'
 import { reasonText } from './reason.ts'
 import type { FloodedTraffic, TracedTuple, TraceStep } from './step.ts'
 

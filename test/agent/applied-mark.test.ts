@@ -1,6 +1,6 @@
 /** Tests of the applied revision that the main thread and the worker share. */
 import test from 'ava'
-import { AppliedMark } from '../../agent/worker/applied-mark.ts'
+import { AppliedMark } from '../../core/worker/applied-mark.ts'
 
 /** Returns the marks of the main thread and the worker. */
 function bothSides(): readonly [AppliedMark, AppliedMark] {

@@ -1,6 +1,6 @@
 /** The sizes of the kernel's tables for hosts of different sizes. */
 import test from 'ava'
-import { capacityOf } from '../../agent/host/capacity.ts'
+import { capacityOf } from '../../core/host/capacity.ts'
 
 test('the tables follow the memory, within bounds', (t) => {
   // A host that is sold with 1 GB reports about 0.96 GB.

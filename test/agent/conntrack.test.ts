@@ -1,6 +1,6 @@
 /** Tests of `midonet dpctl dump-conntrack`. */
 import test from 'ava'
-import { listConnections } from '../../agent/worker/conntrack.ts'
+import { listConnections } from '../../core/worker/conntrack.ts'
 import { put, World } from '../forwarder/world.ts'
 import { frame } from '../packet/frame.ts'
 

@@ -1,6 +1,6 @@
 /** The announcement of a host's datapath, which agents of earlier versions must never have to read. */
 import test from 'ava'
-import { changedRecord } from '../../agent/host/balancing.ts'
+import { changedRecord } from '../../core/host/balancing.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
 

@@ -1,6 +1,6 @@
 /** The turns of the main thread's messages in the forwarding worker. */
 import test from 'ava'
-import { Inbox, limits } from '../../agent/worker/inbox.ts'
+import { Inbox, limits } from '../../core/worker/inbox.ts'
 
 /** Returns an inbox with `count` messages, each of which takes a quarter of a turn. */
 function inboxOf(count: number) {

@@ -25,7 +25,7 @@ test('the agent of a single host loads no unused library or feature', (t) => {
   const features = [
     'bgp/speakers',
     'vtep/controller',
-    'openstack/openstack',
+    'neutron/openstack',
     'api-proxy/proxy',
     'cluster/member',
   ]
@@ -41,7 +41,7 @@ test('the forwarding worker and the commands load no schema', (t) => {
 
 test('a stack trace of the bundle names the lines of the source', async (t) => {
   const script = `
-    const { stackOf } = await import('${new URL('../../text/stack.js', import.meta.url)}')
+    const { stackOf } = await import('${new URL('../../files/stack.js', import.meta.url)}')
     process.on('uncaughtException', (error) => console.log(stackOf(error)))
     Object.defineProperty(process, 'argv', { get() { throw new Error('planted') } })
     await import('${new URL('cli.js', bundle)}')`

@@ -1,6 +1,6 @@
 /** The part of the topology that the forwarding worker gets, through any sequence of changes. */
 import test from 'ava'
-import { Reach } from '../../agent/worker/reach.ts'
+import { Reach } from '../../core/worker/reach.ts'
 import { deleteCascading } from '../../topology/cascade.ts'
 import { TopologyError } from '../../topology/error.ts'
 import { referencesOf } from '../../topology/references.ts'

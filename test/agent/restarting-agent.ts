@@ -1,5 +1,5 @@
 /** A program that restarts once with a handover. With the argument `failing`, its shutdown fails. */
-import { createStopper, takeOutcome } from '../../agent/restart.ts'
+import { createStopper, takeOutcome } from '../../core/restart.ts'
 
 const outcome = takeOutcome()
 if (Object.keys(outcome).length > 0) console.log(JSON.stringify(outcome))

@@ -3,8 +3,8 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import { doubtfulVariables, readSettings } from '../../agent/settings.ts'
 import { agentSocket } from '../../cli/agent-socket.ts'
+import { doubtfulVariables, readSettings } from '../../core/settings.ts'
 
 function save(t: ExecutionContext, content: string | Buffer): string {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-settings-'))

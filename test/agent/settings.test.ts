@@ -3,8 +3,8 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { loadHostId } from '../../agent/host/host-id.ts'
-import { describeSettings, readSettings } from '../../agent/settings.ts'
+import { loadHostId } from '../../core/host/host-id.ts'
+import { describeSettings, readSettings } from '../../core/settings.ts'
 
 const nowhere = '/nonexistent/midonet.json'
 

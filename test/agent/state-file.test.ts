@@ -3,7 +3,7 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync 
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { limits, readStateFile, StateFile } from '../../agent/worker/state-file.ts'
+import { limits, readStateFile, StateFile } from '../../core/worker/state-file.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'midonet-state-'))
 test.after.always(() => rmSync(folder, { recursive: true }))

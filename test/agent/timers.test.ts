@@ -1,7 +1,7 @@
 /** Tests of the parser of MIDONET_TEST_TIMERS. */
 import test from 'ava'
-import { doubtfulVariables } from '../../agent/settings.ts'
-import { readTimers } from '../../agent/timers.ts'
+import { doubtfulVariables } from '../../core/settings.ts'
+import { readTimers } from '../../core/timers.ts'
 import { timers } from '../lab/timers.ts'
 
 test('without the variable every period keeps its default', (t) => {

@@ -1,9 +1,9 @@
 /** Tests of the underlay address, the default tunnel zone and the host list. */
 
 import test, { type ExecutionContext } from 'ava'
-import { followHost, type HostRecordDependencies } from '../../agent/host/host.ts'
-import { isUnderlay, joinDefaultZone, underlayAddress } from '../../agent/host/underlay.ts'
 import { formatHosts } from '../../cli/midonet/host-list.ts'
+import { followHost, type HostRecordDependencies } from '../../core/host/host.ts'
+import { isUnderlay, joinDefaultZone, underlayAddress } from '../../core/host/underlay.ts'
 import type { HostEvent, Link } from '../../datapath/link.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import type { Host } from '../../topology/model.ts'

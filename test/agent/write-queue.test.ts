@@ -1,6 +1,6 @@
 /** The queue of the worker's writes, when the store is down or rejects one item. */
 import test from 'ava'
-import { WriteQueue } from '../../agent/worker/write-queue.ts'
+import { WriteQueue } from '../../core/worker/write-queue.ts'
 import { Scope } from '../../runtime/scope.ts'
 import { StoreError } from '../../topology/error.ts'
 import { codesOf } from '../runtime/scope.ts'

@@ -2,11 +2,11 @@
 
 import { join } from 'node:path'
 import test from 'ava'
-import { ForwardingError } from '../../agent/worker/supervisor.ts'
 import { createApi, createFrontApi } from '../../api/api.ts'
 import { statusRoutes, traceRoutes } from '../../api/diagnostics.ts'
 import { ApiError } from '../../api/error.ts'
 import { listenOnSocket } from '../../api/socket.ts'
+import { ForwardingError } from '../../core/worker/supervisor.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { dockerId, networkBody, send, startAgent } from '../driver/agent.ts'
 

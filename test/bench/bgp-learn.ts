@@ -3,8 +3,8 @@ import { rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { bgpProtocol } from '../../bgp/learned.ts'
 import { openRouteMonitor } from '../../datapath/linux/route-monitor.ts'
-import { bgpProtocol } from '../../gateway/bgp/learned.ts'
 import type { Stage } from '../lab/stage.ts'
 
 const rounds = 3

@@ -3,8 +3,8 @@
  * detecting a silent link failure with BFD.
  */
 
+import { bgpProtocol } from '../../bgp/learned.ts'
 import { openRouteMonitor } from '../../datapath/linux/route-monitor.ts'
-import { bgpProtocol } from '../../gateway/bgp/learned.ts'
 import { layCables, sessionsOf, startRouters } from '../lab/bgp-world.ts'
 import { Engine } from '../lab/engine.ts'
 import { Stage } from '../lab/stage.ts'

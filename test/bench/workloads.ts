@@ -2,7 +2,7 @@
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { setImmediate, setTimeout as sleep } from 'node:timers/promises'
-import { capacityOf } from '../../agent/host/capacity.ts'
+import { capacityOf } from '../../core/host/capacity.ts'
 import { addCrowd, crowdAddress } from '../lab/crowd.ts'
 import { Engine, hostAddress } from '../lab/engine.ts'
 import { limitMemory, Usage } from '../lab/usage.ts'

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { readSettings } from '../../agent/settings.ts'
+import { readSettings } from '../../core/settings.ts'
 import { parseJson } from '../../text/json.ts'
 import { cli } from '../lab/cluster/commands.ts'
 

@@ -13,7 +13,7 @@ import {
 import { newKey, publicKeyOf } from '../../cluster/credentials.ts'
 import { clusterFiles, saveMembership } from '../../cluster/membership.ts'
 import type { Roster } from '../../cluster/roster.ts'
-import { readIfExists } from '../../text/file.ts'
+import { readIfExists } from '../../files/file.ts'
 
 const host = '11111111-1111-1111-1111-111111111111'
 const roster: Roster = {

@@ -1,7 +1,7 @@
 /** The problem codes of the releases are still defined, including those that no fixture happens to show. */
 import { readFileSync } from 'node:fs'
 import test from 'ava'
-import { problemCodes } from '../../text/problem/index.ts'
+import { problemCodes } from '../../problems/index.ts'
 import { fixtureOf, numberedReleases } from './releases.ts'
 import { missingFrom } from './shape.ts'
 

@@ -1,7 +1,7 @@
 /** Tests of the deny reasons that name a topology object. */
 import test from 'ava'
-import { denyReasonText, findDenyReason } from '../../diagnostics/trace/deny-reason.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
+import { denyReasonText, findDenyReason } from '../../trace/deny-reason.ts'
 
 test('a VIP without healthy members is explained by the name of its pool', async (t) => {
   const store = await openMemoryStore()

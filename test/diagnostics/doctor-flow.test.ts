@@ -1,6 +1,6 @@
 /** Tests of the flows that the history omits as those of `midonet doctor`. */
 import test from 'ava'
-import { isDoctorsFlow } from '../../text/doctor-names.ts'
+import { isDoctorsFlow } from '../../names/doctor-names.ts'
 
 test('a flow is omitted only with both the names and the addresses of the doctor', (t) => {
   const flow = {

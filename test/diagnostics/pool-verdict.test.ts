@@ -1,7 +1,7 @@
 /** The verdict of a trace to a pool whose members fail in different ways. */
 import test from 'ava'
-import type { Path } from '../../diagnostics/trace/path.ts'
-import { verdictOf } from '../../diagnostics/trace/verdict.ts'
+import type { Path } from '../../trace/path.ts'
+import { verdictOf } from '../../trace/verdict.ts'
 
 function failing(code: 'request-denied' | 'reply-denied'): Path {
   const cause = { code: 'policy', direction: 'ingress' } as const

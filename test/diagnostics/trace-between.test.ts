@@ -1,8 +1,8 @@
 /** Traces between two named endpoints. The first sentence of the output is the verdict. */
 import test from 'ava'
-import { traceBetween } from '../../diagnostics/trace/between.ts'
-import { verdictOf } from '../../diagnostics/trace/verdict.ts'
 import type { Draft } from '../../topology/store/store.ts'
+import { traceBetween } from '../../trace/between.ts'
+import { verdictOf } from '../../trace/verdict.ts'
 import { dockerId, endpointBody, joinBody, networkBody, startAgent } from '../driver/agent.ts'
 import { forwarderOf } from '../driver/forwarder-of.ts'
 import { directoryOf, worldOf } from './trace-world.ts'

@@ -1,8 +1,8 @@
 /** The short notation for trace packets, and the resolution of port names. */
 import test from 'ava'
-import { expandTracePacket, findTracePort } from '../../diagnostics/trace/packet.ts'
-import { replaceIds } from '../../text/names.ts'
+import { replaceIds } from '../../names/names.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
+import { expandTracePacket, findTracePort } from '../../trace/packet.ts'
 
 const station = { mac: '02:00:00:00:00:0a', addresses: ['10.1.0.2'] }
 

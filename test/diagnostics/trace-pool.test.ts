@@ -1,7 +1,7 @@
 /** A trace to a VIP describes a new connection, whichever connections exist. */
 import test from 'ava'
-import { traceBetween } from '../../diagnostics/trace/between.ts'
-import { clientPort } from '../../diagnostics/trace/path.ts'
+import { traceBetween } from '../../trace/between.ts'
+import { clientPort } from '../../trace/path.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
 import { ip, udp } from '../isolation/frames.ts'

@@ -1,10 +1,10 @@
 /** A trace world for tests without a kernel. Its host has no routes, and its containers' routes are not readable. */
 
-import type { TraceDependencies } from '../../diagnostics/trace/dependencies.ts'
-import type { Directory } from '../../diagnostics/trace/request.ts'
 import type { Forwarder } from '../../forwarder/forwarder.ts'
-import type { Names } from '../../text/names.ts'
+import type { Names } from '../../names/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import type { TraceDependencies } from '../../trace/dependencies.ts'
+import type { Directory } from '../../trace/request.ts'
 import { selectorOf } from '../driver/selector.ts'
 
 export function worldOf(reader: Reader, forwarder: Forwarder): TraceDependencies {

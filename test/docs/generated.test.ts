@@ -1,6 +1,6 @@
 /** The generated parts of the manual and of plugin.json match the code. */
 import test from 'ava'
-import { problemCodes } from '../../text/problem/index.ts'
+import { problemCodes } from '../../problems/index.ts'
 import { readProjectFile, sectionOf } from '../lab/manual.ts'
 import { generators } from './generated.ts'
 

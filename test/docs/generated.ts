@@ -1,8 +1,8 @@
-import { describeSettings } from '../../agent/settings.ts'
 import { describeCommands, type Term } from '../../cli/midonet/help.ts'
 import { program } from '../../cli/midonet/main.ts'
-import { results } from '../../diagnostics/trace/verdict.ts'
+import { describeSettings } from '../../core/settings.ts'
 import { reasons } from '../../simulator/explain/reason.ts'
+import { results } from '../../trace/verdict.ts'
 import { readProjectFile } from '../lab/manual.ts'
 import { type Service, support } from '../lab/openstack/support.ts'
 
@@ -91,10 +91,7 @@ function codesTable(): string {
     ['Kind', 'Codes'],
     [
       ['Verdicts', Object.keys(results).sort().map(code).join(', ')],
-      [
-        'Causes',
-        codesIn('diagnostics/trace/deny-reason.ts', /readonly code:[\s|]*('[a-z\d-]+'[\s|]*)+/g),
-      ],
+      ['Causes', codesIn('trace/deny-reason.ts', /readonly code:[\s|]*('[a-z\d-]+'[\s|]*)+/g)],
       ['Steps', codesIn('simulator/explain/step.ts', /Step<[\s|]*('[a-z\d-]+'[\s|]*)+/g)],
     ],
   )

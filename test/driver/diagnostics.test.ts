@@ -1,6 +1,6 @@
 import test from 'ava'
 import { findDisconnected } from '../../driver/reconcile/diagnostics.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { bridgePort, putNetwork, routerPort } from '../topology/fixture.ts'

@@ -1,10 +1,10 @@
 /** A single host that brings its topology into a cluster. */
 import test, { type ExecutionContext } from 'ava'
+import { findMergeConflicts, mergeTopology } from '../../backup/merge.ts'
 import { requireNetwork } from '../../driver/model/endpoint/endpoint.ts'
 import { putNames } from '../../driver/model/policy/peers.ts'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
-import { findMergeConflicts, mergeTopology } from '../../driver/recovery/merge.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { exportText, importText } from '../../topology/store/transfer.ts'

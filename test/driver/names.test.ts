@@ -1,7 +1,7 @@
 /** Messages use the names that users know. */
 
 import test from 'ava'
-import { replaceIds } from '../../text/names.ts'
+import { replaceIds } from '../../names/names.ts'
 import { dockerId, endpointBody, joinBody, networkBody, send, startAgent } from './agent.ts'
 import { dockerContainer } from './fake-docker.ts'
 

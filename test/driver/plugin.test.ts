@@ -1,6 +1,6 @@
 import { existsSync, readFileSync } from 'node:fs'
 import test from 'ava'
-import { describeSettings, readSettings } from '../../agent/settings.ts'
+import { describeSettings, readSettings } from '../../core/settings.ts'
 
 interface Entry {
   readonly name: string

@@ -1,7 +1,7 @@
 /** The differences between Docker, the store and the kernel that the reconciler reports instead of repairing. */
 import test, { type ExecutionContext } from 'ava'
 import type { DockerNetwork } from '../../driver/engine/docker.ts'
-import { formatProblem } from '../../text/problem/index.ts'
+import { formatProblem } from '../../problems/index.ts'
 import { dockerId, dockerNetwork } from './agent.ts'
 import { first, link, red, startReconciler } from './reconcile-world.ts'
 

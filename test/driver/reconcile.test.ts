@@ -1,7 +1,7 @@
 import test from 'ava'
 import { findDifferences } from '../../driver/reconcile/diff.ts'
 import { limits } from '../../driver/reconcile/reconciler.ts'
-import { describeProblems } from '../../text/problem/index.ts'
+import { describeProblems } from '../../problems/index.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { contents, dockerId, dockerNetwork, hostId } from './agent.ts'
 import { first, link, red, startReconciler } from './reconcile-world.ts'

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict'
 import test from 'ava'
-import { listConnections } from '../../agent/worker/conntrack.ts'
+import { listConnections } from '../../core/worker/conntrack.ts'
 import { flowActions } from '../../forwarder/flow/actions.ts'
 import { limits } from '../../forwarder/offload/remote-senders.ts'
 import { formatIp, formatMac } from '../../packet/address.ts'

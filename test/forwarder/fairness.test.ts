@@ -1,6 +1,6 @@
 /** The effect of one container's flood or scan on other containers and on the agent. */
 import test from 'ava'
-import { listConnections } from '../../agent/worker/conntrack.ts'
+import { listConnections } from '../../core/worker/conntrack.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { natPaths, type Packet, replyTo, TranslatingWorld } from './translating-world.ts'
 

@@ -2,7 +2,7 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import test from 'ava'
-import { listConnections } from '../../agent/worker/conntrack.ts'
+import { listConnections } from '../../core/worker/conntrack.ts'
 import { streamAfterMs } from '../../packet/connection-life.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { scaled } from '../effort.ts'

@@ -2,7 +2,7 @@
 
 import test, { type ExecutionContext } from 'ava'
 import { type Gateway, removeAll } from '../../gateway/gateway.ts'
-import { formatProblem } from '../../text/problem/index.ts'
+import { formatProblem } from '../../problems/index.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { removeUplink } from '../../topology/uplink.ts'

@@ -2,8 +2,8 @@
 import { Duplex } from 'node:stream'
 import { setImmediate } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
-import { JsonStream } from '../../gateway/vtep/json-stream.ts'
-import { Ovsdb } from '../../gateway/vtep/ovsdb.ts'
+import { JsonStream } from '../../vtep/json-stream.ts'
+import { Ovsdb } from '../../vtep/ovsdb.ts'
 
 test('messages are parsed wherever the stream is split, whatever their strings contain', (t) => {
   const messages = [{ a: '}{"\\', b: { c: ['ü€'] } }, {}, { d: '\\"}' }]

@@ -2,9 +2,9 @@
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { constants, tmpdir } from 'node:os'
 import test from 'ava'
+import { openFrr } from '../../bgp/frr.ts'
 import { NetlinkError, type NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { hasOtherFilters } from '../../datapath/linux/tc.ts'
-import { openFrr } from '../../gateway/bgp/frr.ts'
 import { kernelSettings } from '../../gateway/host/exec.ts'
 
 test('a kernel setting that cannot be read is not missing', (t) => {

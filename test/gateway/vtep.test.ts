@@ -1,8 +1,8 @@
 /** Tests of the validation of VTEP settings and of the desired content of a switch's tables. */
 import test from 'ava'
-import { wantedSwitches } from '../../gateway/vtep/desired.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { vtepPortId } from '../../topology/vtep.ts'
+import { wantedSwitches } from '../../vtep/desired.ts'
 import { addStations, bind, change, macOf, tunnelIp, vtepWorld } from './vtep-world.ts'
 
 function wanted(store: Store, hasReplicationMode = true) {

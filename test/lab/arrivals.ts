@@ -7,7 +7,7 @@ import { extractKey, protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../pa
 import { createKey, type FlowKey } from '../../packet/flow-key.ts'
 import { icmpType, ipProto, tcpFlags, tpDst } from '../../packet/key-fields.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
-import { hasCode } from '../../text/error.ts'
+import { hasCode } from '../../values/error.ts'
 import { ports } from './responder.ts'
 
 const [afPacket, sockRaw, sockNonblock, sockCloexec] = [17, 3, 0x800, 0x80000]

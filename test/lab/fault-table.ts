@@ -1,7 +1,7 @@
 /** The procedure of the fault table: each fault must break traffic, and then be repaired or named within a minute. */
 import type { ExecutionContext } from 'ava'
 import type { Status } from '../../diagnostics/status/status.ts'
-import type { ProblemCode } from '../../text/problem/index.ts'
+import type { ProblemCode } from '../../problems/index.ts'
 import { eventually, waitFor } from '../wait.ts'
 import { type Engine, EngineError } from './engine.ts'
 

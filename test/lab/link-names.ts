@@ -13,7 +13,7 @@ function nameIn(path: string, pattern: RegExp): string {
 }
 
 const { host, peer } = linkNames('endpoint')
-const datapath = nameIn('agent/worker/open-datapath.ts', /^const name = '(.*)'/m)
+const datapath = nameIn('core/worker/open-datapath.ts', /^const name = '(.*)'/m)
 const taps = readProjectFile('datapath/ebpf/ebpf-datapath.ts').matchAll(
   /openTap\(links, `\$\{name\}(.*)`/g,
 )
@@ -21,18 +21,17 @@ const taps = readProjectFile('datapath/ebpf/ebpf-datapath.ts').matchAll(
 /** The names by the source file that creates the interfaces. */
 export const linksBySource: Readonly<Record<string, readonly string[]>> = {
   // The user chooses the name of an interface that `midonet dpctl` adds.
-  'agent/worker/dpctl.ts': [],
-  'agent/worker/tunnel.ts': [nameOf({ kind: 'vxlan', port: 4789 }), nameOf({ kind: 'gre' })],
+  'core/worker/dpctl.ts': [],
+  'core/worker/tunnel.ts': [nameOf({ kind: 'vxlan', port: 4789 }), nameOf({ kind: 'gre' })],
   'datapath/ebpf/ebpf-datapath.ts': [...taps].map(([, suffix]) => datapath + suffix),
-  'datapath/linux/service-namespace.ts': [
-    'policy/dns/proxy.ts',
-    'driver/openstack/metadata.ts',
-  ].map((path) => nameIn(path, /^const linkName = '(.*)'/m)),
+  'datapath/linux/service-namespace.ts': ['policy/dns/proxy.ts', 'neutron/metadata.ts'].map(
+    (path) => nameIn(path, /^const linkName = '(.*)'/m),
+  ),
   // The kernel creates an interface with the name of an Open vSwitch datapath.
   'datapath/ovs/module.ts': [datapath],
   'driver/cni/cni.ts': [host],
   'driver/plugin/join.ts': [host, peer],
-  'gateway/bgp/namespace.ts': [speakerInterface('port')],
+  'bgp/namespace.ts': [speakerInterface('port')],
   'gateway/host/interface.ts': [
     interfaceFor('host', 'router'),
     datapathInterface({ id: 'a'.repeat(32) }),

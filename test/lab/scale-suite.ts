@@ -2,7 +2,7 @@
 import { execFileSync } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import type { ExecutionContext, TestFn } from 'ava'
-import { tunnelDevices } from '../../agent/worker/tunnel.ts'
+import { tunnelDevices } from '../../core/worker/tunnel.ts'
 import type { Datapath } from '../../datapath/datapath.ts'
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { openLinks, routeProtocol } from '../../datapath/linux/rtnetlink.ts'

@@ -1,6 +1,6 @@
 /** Shortened periods for an agent under test, and waiting for its periodic passes. */
 
-import { type Timers, timersVariable } from '../../agent/timers.ts'
+import { type Timers, timersVariable } from '../../core/timers.ts'
 import type { Status } from '../../diagnostics/status/status.ts'
 import { waitFor } from '../wait.ts'
 

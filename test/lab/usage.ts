@@ -1,6 +1,6 @@
 /** What a process uses, read from its folder in /proc, and a limit for its memory. */
 import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
-import { hasCode } from '../../text/error.ts'
+import { hasCode } from '../../values/error.ts'
 import type { Engine } from './engine.ts'
 
 /** USER_HZ, the unit of the times in /proc/PID/stat. */

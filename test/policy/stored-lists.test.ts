@@ -1,11 +1,11 @@
 /** The changes of stored lists, their effect on endpoints, and a host's default egress list. */
 import test, { type ExecutionContext } from 'ava'
 import type { ListOperation } from '../../api/stored-lists.ts'
+import { findMergeConflicts, mergeTopology } from '../../backup/merge.ts'
+import { writeBackSteps } from '../../backup/write-back.ts'
 import { handleCni } from '../../driver/cni/cni.ts'
 import { deleteEndpoint, type EndpointPlan } from '../../driver/model/endpoint/endpoint.ts'
 import { followStoredLists } from '../../driver/reconcile/stored-lists.ts'
-import { findMergeConflicts, mergeTopology } from '../../driver/recovery/merge.ts'
-import { writeBackSteps } from '../../driver/recovery/write-back.ts'
 import { storedListHandlers } from '../../policy/stored-lists.ts'
 import { Scope } from '../../runtime/scope.ts'
 import { StoreError } from '../../topology/error.ts'

@@ -1,10 +1,10 @@
 /** Escaping of control characters in names, in each function that formats text for people. */
 import test from 'ava'
 import { quoteWord } from '../../cli/words.ts'
+import { displayName, replaceIds, replaceKnownIds } from '../../names/names.ts'
+import { formatProblem } from '../../problems/index.ts'
+import { type Repair, recordRepair } from '../../problems/repair.ts'
 import { escapeControls, escapeLines } from '../../text/escape.ts'
-import { displayName, replaceIds, replaceKnownIds } from '../../text/names.ts'
-import { formatProblem } from '../../text/problem/index.ts'
-import { type Repair, recordRepair } from '../../text/repair.ts'
 import { table } from '../../text/table.ts'
 
 const name = 'x\u001b[31m\u009b\u202e\u2028\u007f\nPROBLEM'

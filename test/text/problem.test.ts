@@ -1,11 +1,11 @@
 /** The catalog of typed problems. */
 import { readdirSync } from 'node:fs'
 import test from 'ava'
-import { describeProblems, formatProblem, problemCodes } from '../../text/problem/index.ts'
+import { describeProblems, formatProblem, problemCodes } from '../../problems/index.ts'
 
 test('codes are kebab-case, and each belongs to exactly one catalog', async (t) => {
   for (const code of problemCodes) t.regex(code, /^[a-z0-9]+(-[a-z0-9]+)+$/)
-  const folder = new URL('../../text/problem/', import.meta.url)
+  const folder = new URL('../../problems/', import.meta.url)
   const declared: string[] = []
   for (const file of readdirSync(folder).filter((name) => name.endsWith('.js'))) {
     const exports: Record<string, object> = await import(new URL(file, folder).href)

@@ -56,8 +56,7 @@ function findPhrases(text: string): string[] {
 
 test('no file uses a phrase in place of the standard term', (t) => {
   const files = filesIn('')
-  for (const path of ['README.md', 'agent/start/run.ts', 'test/wait.ts'])
-    t.true(files.includes(path))
+  for (const path of ['README.md', 'agent/run.ts', 'test/wait.ts']) t.true(files.includes(path))
   t.deepEqual(
     files.flatMap((path) =>
       findPhrases(readFileSync(join(root, path), 'utf8')).map((found) => `${path}: ${found}`),

@@ -54,9 +54,9 @@ const features = [
   'driver/api-proxy',
   'driver/openstack',
   'driver/restart',
-  'gateway/bgp/feature.ts',
-  'gateway/bgp/host.ts',
-  'gateway/vtep/feature.ts',
+  'bgp/feature.ts',
+  'bgp/host.ts',
+  'vtep/feature.ts',
   'diagnostics/trace',
   'policy',
   'traffic',
@@ -168,9 +168,9 @@ const layers: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['agent', ...core],
   ['driver/api-proxy', ...feature],
   ['driver/openstack', ...feature, 'driver/neutron'],
-  ['gateway/bgp/host.ts', ...feature],
-  ['gateway/bgp/feature.ts', ...feature, 'gateway/bgp/host.ts'],
-  ['gateway/vtep/feature.ts', ...feature],
+  ['bgp/host.ts', ...feature],
+  ['bgp/feature.ts', ...feature, 'bgp/host.ts'],
+  ['vtep/feature.ts', ...feature],
   ['cluster', ...feature],
   ['policy', ...feature],
   ['driver/restart', ...feature, 'driver/engine/docker-events.ts'],
@@ -218,8 +218,8 @@ const packages: Record<string, readonly string[]> = {
     'driver/request.ts',
     'driver/container/',
     'driver/cni/request.ts',
-    'driver/neutron/objects/resource.ts',
-    'agent/settings.ts',
+    'api/neutron-objects/resource.ts',
+    'core/settings.ts',
     'traffic/',
     'cluster/',
   ],
@@ -328,7 +328,7 @@ test('a layering violation is detected', (t) => {
   t.is(bad('forwarder/sync/sync.ts', '../forwarder.ts').length, 1)
   t.is(bad('forwarder/forwarder.ts', '../datapath/linux/rtnetlink.ts').length, 1)
   t.is(bad('driver/model/network/network.ts', '../../swarm/swarm.ts').length, 1)
-  t.is(bad('agent/start/run.ts', '../../cli/midonet/main.ts').length, 1)
+  t.is(bad('agent/run.ts', '../../cli/midonet/main.ts').length, 1)
   t.is(bad('driver/plugin/server.ts', 'koffi').length, 1)
   t.is(bad('simulator/bridge/bridge.ts', '../../packet/address.ts').length, 0)
   t.is(bad('forwarder/forwarder.ts', './sync/sync.ts').length, 0)
@@ -398,7 +398,7 @@ const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] 
   [
     /\bsetInterval\(/,
     'a timer outside of a loop: use Scope.loop',
-    (path) => isMainThread(path) && path !== 'driver/api-proxy/relay.ts',
+    (path) => isMainThread(path) && path !== 'api-proxy/relay.ts',
   ],
   [
     /\b(store|links)\.watch\(/,
@@ -424,7 +424,7 @@ const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] 
   [
     /(?<!function )\bopenDocker\(/,
     'a second client of Docker: use the mirror',
-    (path) => path !== 'agent/start/platform.ts',
+    (path) => path !== 'agent/platform.ts',
   ],
   [/\.\.\.\{ \w+,|\b(const|let) \[[\w, ]+\](: \[.*\])? = \[[^.]*\]$/, 'a packed line', () => true],
   [/\b(interface|type) \w*World\b/, 'a nonstandard name: use the suffix Dependencies', () => true],
@@ -479,7 +479,7 @@ test('a managed plugin opens its socket before loading the agent', (t) => {
     'api/early-socket.ts',
     'api/socket.ts',
     'main.ts',
-    'text/error.ts',
+    'values/error.ts',
   ])
   t.deepEqual([...packagesLoaded], [])
 })

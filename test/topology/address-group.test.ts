@@ -2,7 +2,7 @@
 
 import type { ExecutionContext } from 'ava'
 import test from 'ava'
-import { serveEarlierAgents } from '../../agent/host/earlier-agents.ts'
+import { serveEarlierAgents } from '../../core/host/earlier-agents.ts'
 import { followGroups } from '../../simulator/compile/group.ts'
 import { Memberships } from '../../simulator/table/group-table.ts'
 import type { Tag } from '../../simulator/table/tag.ts'

@@ -1,7 +1,7 @@
 /** Imports that exceed one transaction, against an in-memory etcd. */
 
 import test from 'ava'
-import { formatProblem } from '../../text/problem/index.ts'
+import { formatProblem } from '../../problems/index.ts'
 import type { EtcdCalls } from '../../topology/store/etcd/client.ts'
 import { etcdError, unreachable } from '../../topology/store/etcd/error.ts'
 import { importToEtcd } from '../../topology/store/etcd/import.ts'

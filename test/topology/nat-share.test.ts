@@ -1,7 +1,7 @@
 /** Tests of port ranges, and of the hosts' requests for SNAT ports in the store. */
 
 import test from 'ava'
-import { LearnedStateWriter } from '../../agent/worker/learned-state.ts'
+import { LearnedStateWriter } from '../../core/worker/learned-state.ts'
 import { StoreError } from '../../topology/error.ts'
 import { type NatRequest, natShareId, writeNatRequest } from '../../topology/nat-share.ts'
 import { countPorts, covering, joined, type Span, without } from '../../topology/port-span.ts'

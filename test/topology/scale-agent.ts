@@ -3,7 +3,7 @@
  * active state of ports and the names of containers. The kernel and the forwarder take no time.
  */
 
-import { LearnedStateWriter } from '../../agent/worker/learned-state.ts'
+import { LearnedStateWriter } from '../../core/worker/learned-state.ts'
 import { writeNames } from '../../driver/dns/registry.ts'
 import type { CallContext } from '../../driver/plugin/call.ts'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'

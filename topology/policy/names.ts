@@ -1,5 +1,5 @@
 /** The decisions of an egress list about DNS names, which the proxy and the diagnostics share. */
-import { cachedByIdentity } from '../../text/cache.ts'
+import { cachedByIdentity } from '../../values/cache.ts'
 import { type Block, blockHas, parseAddress, requireBlock } from '../cidr.ts'
 import type { Network } from '../model.ts'
 import type { Reader } from '../store/store.ts'

@@ -2,7 +2,7 @@
  * Stored lists, to which any list can refer as `@NAME`. An endpoint has its lists twice: as written in `writtenPolicy`,
  * and expanded in `policy`, which is all that the chains, the DNS proxy and the diagnostics need to read.
  */
-import { jobOfNetwork } from '../../text/job.ts'
+import { jobOfNetwork } from '../../names/job.ts'
 import { closest } from '../../text/typing.ts'
 import type { Endpoint, PolicyList } from '../model.ts'
 import type { Reader } from '../store/store.ts'

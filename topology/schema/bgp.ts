@@ -53,7 +53,7 @@ export const bgpNetworkSchema = z.strictObject({
 })
 
 /**
- * A step of the planned end of a session (gateway/bgp/drain.ts). The host that changes the topology writes the
+ * A step of the planned end of a session (bgp/drain.ts). The host that changes the topology writes the
  * request, and the gateway confirms it with a second object.
  */
 export const bgpDrainSchema = z.strictObject({

@@ -1,4 +1,4 @@
-/** Schemas of the OpenStack integration's state (driver/neutron) and of VM ports. */
+/** Schemas of the OpenStack integration's state (neutron/) and of VM ports. */
 import { z } from 'zod'
 import { eitherCidrSchema, idSchema, macSchema } from './field.ts'
 
@@ -71,7 +71,7 @@ export const vmSchema = z.strictObject({
     .optional(),
 })
 
-/** The lease that lets one of several Octavia controllers act (driver/neutron/worker-lease.ts). */
+/** The lease that lets one of several Octavia controllers act (neutron/worker-lease.ts). */
 export const workerLeaseSchema = z.strictObject({
   id: idSchema,
   /** The host through which the holder last renewed it. */

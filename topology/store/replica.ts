@@ -8,8 +8,8 @@
  * only durable transactions.
  */
 
-import { errorMessage } from '../../text/error.ts'
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
+import { errorMessage } from '../../values/error.ts'
 import { StoreError } from '../error.ts'
 import type { Kind, ObjectOf } from '../model.ts'
 import type { Objects } from './objects.ts'

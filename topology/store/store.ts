@@ -4,7 +4,7 @@
  * The LevelDB, etcd and memory engines implement it and pass the same test suite. Every engine has all
  * objects in memory, so reads are synchronous and cheap. A commit is durable before its promise resolves.
  */
-import type { Problem } from '../../text/problem/index.ts'
+import type { Problem } from '../../problems/index.ts'
 import type { Kind, ObjectOf } from '../model.ts'
 import type { WordList } from '../word-index.ts'
 

@@ -1,5 +1,5 @@
 /** The parts that all engines share: running transactions on drafts, and notifying watchers in order. */
-import { stackOf } from '../../text/stack.ts'
+import { stackOf } from '../../files/stack.ts'
 import { checkRules } from '../validate/validate.ts'
 import { Overlay } from './draft.ts'
 import type { Indexed } from './objects.ts'

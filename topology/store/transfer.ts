@@ -7,7 +7,7 @@
  * versions ignore these fields, but would reject a longer header or a trailer.
  */
 
-import { fieldsOf } from '../../text/fields.ts'
+import { fieldsOf } from '../../values/fields.ts'
 import { listComplete } from '../address-group.ts'
 import { InvalidObjectError, StoreError, TopologyError } from '../error.ts'
 import { type Kind, kinds, type ObjectOf } from '../model.ts'

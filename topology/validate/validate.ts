@@ -5,7 +5,7 @@
  * topology.
  */
 
-import { hostRemoved } from '../../text/problem/host.ts'
+import { hostRemoved } from '../../problems/host.ts'
 import { TopologyError } from '../error.ts'
 import { parseMemberChain } from '../generated.ts'
 import type { Kind } from '../model.ts'

@@ -1,9 +1,9 @@
 /** `midonet flows --all`. Each host applies the filter itself, so that busy containers cannot hide the wanted lines. */
 import { z } from 'zod'
-import type { Core } from '../../agent/core.ts'
 import type { FlowFilter } from '../../api/diagnostics.ts'
 import type { FlowGap, FlowList } from '../../api/inspect-view.ts'
 import { requests } from '../../api/request.ts'
+import type { Core } from '../../core/core.ts'
 import { hostNamer } from '../../topology/host-name.ts'
 import { flowSchema } from '../../topology/schema/report.ts'
 import { otherHostsOf } from '../other-hosts.ts'

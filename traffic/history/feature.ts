@@ -1,11 +1,12 @@
 /** `midonet flows` and the flow log as a feature of the agent. */
-import type { Core, Feature } from '../../agent/core.ts'
+
 import { type FlowFilter, flowRoutes } from '../../api/diagnostics.ts'
 import type { FlowList } from '../../api/inspect-view.ts'
-import { quickDependencies, type TraceCore } from '../../diagnostics/trace/dependencies.ts'
+import type { Core, Feature } from '../../core/core.ts'
 import type { DnsFeature } from '../../policy/dns/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
+import { quickDependencies, type TraceCore } from '../../trace/dependencies.ts'
 import type { TrafficFeature } from '../feature.ts'
 import { acrossHosts } from './all-hosts.ts'
 import { FlowLog } from './log.ts'

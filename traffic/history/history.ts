@@ -1,11 +1,11 @@
 /** A bounded history of connections with resolved names, which is persisted across restarts. */
 
+import { fromJsonLines, LineFile, readIfExists } from '../../files/file.ts'
 import { largest } from '../../runtime/offenders.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
-import { fieldsOf } from '../../text/fields.ts'
-import { fromJsonLines, LineFile, readIfExists } from '../../text/file.ts'
 import type { Direction } from '../../topology/policy/entry.ts'
+import { fieldsOf } from '../../values/fields.ts'
 
 /** The limits of a history. */
 export const limits = {

@@ -1,7 +1,7 @@
 /** Observe mode and `midonet policy suggest` as a feature of the agent. */
 import { join } from 'node:path'
-import type { Core, Feature } from '../../agent/core.ts'
 import { observationRoutes } from '../../api/policy.ts'
+import type { Core, Feature } from '../../core/core.ts'
 import { composeNetworkOf } from '../../driver/container/record.ts'
 import { hostAddressesOf } from '../../driver/model/policy/host-peers.ts'
 import type { DnsFeature } from '../../policy/dns/feature.ts'

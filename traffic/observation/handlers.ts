@@ -1,7 +1,7 @@
 /** The API handlers behind `midonet policy suggest` and `reset`. */
 import { ApiError } from '../../api/error.ts'
 import type { ObservationSource } from '../../api/policy.ts'
-import { policyOptionNames } from '../../text/option-names.ts'
+import { policyOptionNames } from '../../names/option-names.ts'
 import { closest } from '../../text/typing.ts'
 import { hostNamer } from '../../topology/host-name.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'

@@ -1,6 +1,5 @@
 /** The observation of one network: the list entries that its services have needed, with replicas merged. */
 import { isDeepStrictEqual } from 'node:util'
-import { fieldsOf } from '../../text/fields.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import {
   type Direction,
@@ -14,6 +13,7 @@ import {
   dnsProxyAddress6,
   limits as listLimits,
 } from '../../topology/policy/list.ts'
+import { fieldsOf } from '../../values/fields.ts'
 import { isListable, isListableName, isSearchName } from '../entries.ts'
 import type { SharedName } from '../neighbor.ts'
 import { type ServiceSettings, settingsSchema } from './settings.ts'

@@ -1,7 +1,7 @@
 /** The observations of a host by network name, each with a file that outlives the network and the agent. */
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFolder } from '../../runtime/state-folder.ts'
-import { errorMessage } from '../../text/error.ts'
+import { errorMessage } from '../../values/error.ts'
 import { Observation } from './observation.ts'
 
 /** The number of observations. The one that has ended first makes room for a new one. */

@@ -6,20 +6,20 @@
  *   endpoints and their names ────────┘
  */
 
-import { isWorkerDown } from '../../agent/worker/down.ts'
+import { isWorkerDown } from '../../core/worker/down.ts'
 import { listedServiceOf } from '../../driver/container/name-patterns.ts'
+import { jobOfNetwork } from '../../names/job.ts'
 import { limits as addressLimits } from '../../policy/dns/addresses.ts'
 import type { JudgedQuery, Lookups } from '../../policy/dns/lookups.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
 import { orAfter } from '../../runtime/wait.ts'
-import { errorMessage } from '../../text/error.ts'
-import { jobOfNetwork } from '../../text/job.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
+import { errorMessage } from '../../values/error.ts'
 import type { Gap, TrafficEvents } from '../connection.ts'
 import { isListableName } from '../entries.ts'
 import { findSharedNames } from '../neighbor.ts'

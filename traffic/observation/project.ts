@@ -1,6 +1,6 @@
 /** The labels that allow what the services of one project were seen to do on all their networks. */
 import type { LabelledService, PolicyNote, ProjectSuggestion } from '../../api/policy.ts'
-import { containerOptionNames, policyOptionNames } from '../../text/option-names.ts'
+import { containerOptionNames, policyOptionNames } from '../../names/option-names.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 import { compare } from '../entries.ts'

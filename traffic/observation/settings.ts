@@ -1,7 +1,7 @@
 /** The settings of an observed service that a suggested file must keep, or cannot override. */
 import { z } from 'zod'
 import type { Container } from '../../driver/container/record.ts'
-import { containerOptionNames, policyOptionNames, readBoolean } from '../../text/option-names.ts'
+import { containerOptionNames, policyOptionNames, readBoolean } from '../../names/option-names.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 
 /** The stored form of the settings. */

@@ -1,6 +1,6 @@
 /** The lists that allow an observation, with notes on everything that the user should check. */
 import type { PolicyNote, SuggestedService, Suggestion } from '../../api/policy.ts'
-import { policyOptionNames } from '../../text/option-names.ts'
+import { policyOptionNames } from '../../names/option-names.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { formatList } from '../../topology/policy/list.ts'
 import { compare, fullNote, listFor, unlistedNote } from '../entries.ts'

@@ -1,9 +1,9 @@
 /** `midonet policy report` as a feature of the agent. */
 
 import { join } from 'node:path'
-import type { Core, Feature } from '../../agent/core.ts'
 import { ApiError } from '../../api/error.ts'
 import { type NetworkReports, reportRoutes } from '../../api/report.ts'
+import type { Core, Feature } from '../../core/core.ts'
 import { type Selector, severalContainers } from '../../driver/container/select.ts'
 import { hostAddressesOf } from '../../driver/model/policy/host-peers.ts'
 import type { DnsFeature } from '../../policy/dns/feature.ts'

@@ -1,7 +1,7 @@
 /** The record of one run of a container, from its first network to the loss of its last. */
 import type { ReportLine, RunReport } from '../../api/report.ts'
 import type { Service } from '../../driver/container/record.ts'
-import { fieldsOf } from '../../text/fields.ts'
+import { fieldsOf } from '../../values/fields.ts'
 
 /** The number of lines of a run for each verdict, counted separately for lookups and for traffic. */
 export const linesMax = 256

@@ -2,7 +2,7 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { constants } from 'node:os'
-import { errorMessage, hasCode } from '../../../text/error.ts'
+import { errorMessage, hasCode } from '../../../values/error.ts'
 import { CommandError } from '../error.ts'
 
 const forwarded: readonly NodeJS.Signals[] = [

@@ -1,13 +1,13 @@
 /** The run of a job's containers on its network, and the report at its end. */
 import type { EndedJob, StartedJob } from '../../../api/job.ts'
-import { errorMessage } from '../../../text/error.ts'
 import {
   hostAlias,
   jobAlias,
   jobLabel,
   jobNetworkName,
   jobServiceLabel,
-} from '../../../text/job.ts'
+} from '../../../names/job.ts'
+import { errorMessage } from '../../../values/error.ts'
 import { CommandError } from '../error.ts'
 import { formatAllowOptions, formatListFile, formatTraffic, statusOf } from '../report-view.ts'
 import { type DockerArguments, valuesOf } from './arguments.ts'

@@ -1,8 +1,8 @@
 /** The command line of `midonet run`, with the checks that need neither Docker nor the agent. */
 import { statSync } from 'node:fs'
-import { errorMessage } from '../../../text/error.ts'
-import { jobAlias } from '../../../text/job.ts'
+import { jobAlias } from '../../../names/job.ts'
 import type { JobFile } from '../../../topology/policy/list-file.ts'
+import { errorMessage } from '../../../values/error.ts'
 import { CommandError } from '../error.ts'
 import { type DockerArguments, parseDockerArguments, valuesOf } from './arguments.ts'
 import { selectedSocket } from './engine.ts'

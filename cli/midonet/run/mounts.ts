@@ -4,7 +4,7 @@
  */
 import { realpathSync, statSync } from 'node:fs'
 import { dirname, resolve } from 'node:path'
-import { errorMessage, hasCode } from '../../../text/error.ts'
+import { errorMessage, hasCode } from '../../../values/error.ts'
 import { CommandError } from '../error.ts'
 import type { DockerOption } from './arguments.ts'
 import { refusal } from './refusals.ts'

@@ -1,6 +1,7 @@
 /** The options and the failures of `midonet run`. */
-import { errorMessage } from '../../../text/error.ts'
+
 import { escapeLines } from '../../../text/escape.ts'
+import { errorMessage } from '../../../values/error.ts'
 
 /** Docker's exit status for a failure that is not the container's. */
 export const failureStatus = 125

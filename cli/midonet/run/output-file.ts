@@ -12,7 +12,7 @@ import {
   openSync,
   writeFileSync,
 } from 'node:fs'
-import { errorMessage, hasCode } from '../../../text/error.ts'
+import { errorMessage, hasCode } from '../../../values/error.ts'
 import { CommandError } from '../error.ts'
 import { warn } from './options.ts'
 

@@ -1,7 +1,7 @@
 /** The options of `docker run` that would defeat the sandbox, or that cannot work in it. See also mounts.ts. */
 import { readFileSync, statSync } from 'node:fs'
-import { errorMessage } from '../../../text/error.ts'
-import { jobLabel } from '../../../text/job.ts'
+import { jobLabel } from '../../../names/job.ts'
+import { errorMessage } from '../../../values/error.ts'
 import { CommandError } from '../error.ts'
 import type { DockerOption } from './arguments.ts'
 

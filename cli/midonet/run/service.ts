@@ -1,7 +1,7 @@
 /** A service of a job. Its client stays attached, because Docker deletes the log of a container that it removes. */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { jobLabel } from '../../../text/job.ts'
+import { jobLabel } from '../../../names/job.ts'
 import { CommandError } from '../error.ts'
 import { clientFailure } from './client.ts'
 import { inspect } from './engine.ts'

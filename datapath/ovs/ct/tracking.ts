@@ -5,7 +5,7 @@
 
 import type { Action } from '../../../packet/action.ts'
 import type { FlowKey } from '../../../packet/flow-key.ts'
-import { hasCode } from '../../../text/error.ts'
+import { hasCode } from '../../../values/error.ts'
 import type { FlowId } from '../../datapath.ts'
 import type { Module } from '../module.ts'
 import { Census } from './census.ts'

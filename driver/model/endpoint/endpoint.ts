@@ -3,9 +3,9 @@
  * While a container uses it, the port is bound to the host end of a veth pair.
  */
 
+import { containerOptionNames } from '../../../names/option-names.ts'
 import { parseCidr } from '../../../packet/address.ts'
-import { containerOptionNames } from '../../../text/option-names.ts'
-import { groupsBypassed, groupsWithPolicy } from '../../../text/problem/docker.ts'
+import { groupsBypassed, groupsWithPolicy } from '../../../problems/docker.ts'
 import { allowedAddressesFormat, hostsBefore, policyFormat } from '../../../topology/host-format.ts'
 import type { Endpoint, Network, PortMapping } from '../../../topology/model.ts'
 import { otherEndpointsOf } from '../../../topology/policy/in-force.ts'

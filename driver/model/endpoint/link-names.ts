@@ -1,6 +1,6 @@
 /** The names of an endpoint's veth pair. They contain only a part of its id, so another port may have them. */
 import { createHash } from 'node:crypto'
-import { vethName, vethPrefixes } from '../../../text/interface-name.ts'
+import { vethName, vethPrefixes } from '../../../names/interface-name.ts'
 import type { Endpoint } from '../../../topology/model.ts'
 import { interfaceMark } from '../../../topology/references.ts'
 import type { Reader } from '../../../topology/store/store.ts'

@@ -4,7 +4,7 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
-import { containerOptionNames } from '../../../text/option-names.ts'
+import { containerOptionNames } from '../../../names/option-names.ts'
 import { hostsBefore, outboundBandwidthFormat } from '../../../topology/host-format.ts'
 import { referenceMark } from '../../../topology/references.ts'
 import type { Bandwidth } from '../../../topology/schema/qos.ts'

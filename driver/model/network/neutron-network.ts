@@ -4,6 +4,9 @@
  * that a user cannot request them explicitly.
  */
 
+import { Cloud, findObject } from '../../../api/neutron-objects/cloud.ts'
+import { keys } from '../../../api/neutron-objects/key.ts'
+import { Records } from '../../../api/neutron-objects/records.ts'
 import {
   blockHas,
   canonicalAddress,
@@ -14,9 +17,6 @@ import {
 import type { Network } from '../../../topology/model.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
 import { DriverError } from '../../error.ts'
-import { Cloud, findObject } from '../../neutron/objects/cloud.ts'
-import { keys } from '../../neutron/objects/key.ts'
-import { Records } from '../../neutron/objects/records.ts'
 
 /** Returns whether a bridge represents a Neutron network. */
 export function isNeutronBridge(reader: Reader, bridge: string): boolean {

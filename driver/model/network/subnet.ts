@@ -1,9 +1,9 @@
 /** Validation of a new network's subnets against the address ranges that are in use on this host. */
 
 import type { Links } from '../../../datapath/link.ts'
+import { isVethName } from '../../../names/interface-name.ts'
 import { type Cidr, contains, formatCidr, overlaps, parseCidr } from '../../../packet/address.ts'
 import { overlaps6, parseCidr6 } from '../../../packet/address6.ts'
-import { isVethName } from '../../../text/interface-name.ts'
 import type { Network } from '../../../topology/model.ts'
 import { DriverError } from '../../error.ts'
 

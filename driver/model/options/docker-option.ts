@@ -4,8 +4,8 @@
  * open.
  */
 
+import { containerOptionNames, readBoolean } from '../../../names/option-names.ts'
 import { parseIp, parseIpv6 } from '../../../packet/address.ts'
-import { containerOptionNames, readBoolean } from '../../../text/option-names.ts'
 import { closest } from '../../../text/typing.ts'
 import { gatewayModeKeys } from '../../../topology/host-access.ts'
 import type { Network } from '../../../topology/model.ts'

@@ -4,7 +4,7 @@ import {
   containerOptionNames,
   policyOptionNames,
   requirePolicyKey,
-} from '../../../text/option-names.ts'
+} from '../../../names/option-names.ts'
 import {
   blockOf,
   canonicalAddress,

@@ -2,7 +2,7 @@
  * The DNS server that a Docker container with an egress list must use. Docker's resolver forwards queries for the
  * host's servers from the host's network namespace, where no policy applies and no address can be learned.
  */
-import { policyOptionNames } from '../../../text/option-names.ts'
+import { policyOptionNames } from '../../../names/option-names.ts'
 import type { Endpoint, Network } from '../../../topology/model.ts'
 import { dnsProxyAddressFor } from '../../../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress, dnsProxyAddress6, type Policy } from '../../../topology/policy/list.ts'

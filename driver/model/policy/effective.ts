@@ -1,5 +1,5 @@
 /** The policy that an endpoint gets from its own options and the defaults, and the checks that it must pass. */
-import { policyOptionNames, requirePolicyKey } from '../../../text/option-names.ts'
+import { policyOptionNames, requirePolicyKey } from '../../../names/option-names.ts'
 import {
   findLongListObstacle,
   hostsBefore,

@@ -1,5 +1,5 @@
 /** The options of a network policy, on an endpoint or as the defaults of a network. */
-import { policyOptionNames, readBoolean } from '../../../text/option-names.ts'
+import { policyOptionNames, readBoolean } from '../../../names/option-names.ts'
 import { type Direction, EntryError } from '../../../topology/policy/entry.ts'
 import { type Policy, parseList } from '../../../topology/policy/list.ts'
 import { DriverError } from '../../error.ts'

@@ -1,5 +1,5 @@
 /** The DNS server of a container whose egress list can change, or is not its own. */
-import { policyOptionNames } from '../../../text/option-names.ts'
+import { policyOptionNames } from '../../../names/option-names.ts'
 import type { Endpoint, Network } from '../../../topology/model.ts'
 import { atStrictest } from '../../../topology/policy/stored.ts'
 import type { Reader } from '../../../topology/store/store.ts'

@@ -2,7 +2,7 @@
  * The users of stored lists, and the transactions that give them a changed list. A list can have more users than one
  * transaction of etcd can change, so the list is committed first, and its endpoints follow in batches.
  */
-import { hasCode } from '../../../text/error.ts'
+
 import type { Endpoint, Network } from '../../../topology/model.ts'
 import { type Direction, directions } from '../../../topology/policy/entry.ts'
 import { otherEndpointsOf } from '../../../topology/policy/in-force.ts'
@@ -10,6 +10,7 @@ import { referencesIn, type WrittenPolicy } from '../../../topology/policy/list.
 import { withCurrentLists } from '../../../topology/policy/stored.ts'
 import { referrers } from '../../../topology/referrers.ts'
 import type { Draft, Reader, Store } from '../../../topology/store/store.ts'
+import { hasCode } from '../../../values/error.ts'
 import { readPolicy } from './options.ts'
 import { renewLists } from './policy.ts'
 

@@ -1,6 +1,5 @@
 /** The entries of a container's lists that cannot match any connection, each with its cause and a remedy. */
 
-import { indexed } from '../../../text/cache.ts'
 import { completeGroup } from '../../../topology/address-group.ts'
 import { cidrsOverlap, isIpv6, isWithin } from '../../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
@@ -27,6 +26,7 @@ import { patternsMatching } from '../../../topology/policy/names.ts'
 import { isPublic } from '../../../topology/policy/ranges.ts'
 import { referrers } from '../../../topology/referrers.ts'
 import type { Reader } from '../../../topology/store/store.ts'
+import { indexed } from '../../../values/cache.ts'
 import { networksAround } from './peers.ts'
 import { findPublishedPort } from './published-port.ts'
 

@@ -4,7 +4,7 @@
  * false, so a chain counts as dropping only if it drops in both cases.
  */
 
-import { isVethName } from '../../../text/interface-name.ts'
+import { isVethName } from '../../../names/interface-name.ts'
 import { type Block, blockCovers, blocksOverlap, parseBlock } from '../../../topology/cidr.ts'
 
 /** A range of addresses or ports, with both ends included. */

@@ -3,8 +3,8 @@
  * hook, so the accept rules of MidoNet's table cannot override them.
  */
 
-import { isVethName, uplinkWildcards } from '../../../text/interface-name.ts'
-import type { Problem } from '../../../text/problem/index.ts'
+import { isVethName, uplinkWildcards } from '../../../names/interface-name.ts'
+import type { Problem } from '../../../problems/index.ts'
 import { hostCidr, isIpv6, subnetOf } from '../../../topology/cidr.ts'
 import { dnsPort } from '../../../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'

@@ -1,7 +1,7 @@
 /** The forward chains of other nftables tables, read from the output of `nft --json` (libnftables-json(5)). */
 
-import { fieldsOf } from '../../../text/fields.ts'
 import { type Block, hostCidr, parseBlock } from '../../../topology/cidr.ts'
+import { fieldsOf } from '../../../values/fields.ts'
 import type { Run } from '../exec.ts'
 import type { Family } from '../iptables.ts'
 import type { Action, Condition, ForwardChain, Range, Rule } from './chain.ts'

@@ -1,7 +1,7 @@
 """Reads ports from Neutron's tables, in the form that its API returns.
 
 `get_ports` builds an object for each row of twenty tables, which takes three times as long. Only
-the fields that agents read are here (driver/neutron). Add a field when they need it.
+the fields that agents read are here (neutron/). Add a field when they need it.
 """
 from typing import Any
 

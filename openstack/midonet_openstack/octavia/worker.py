@@ -44,7 +44,7 @@ class LeaseLostError(Exception):
 
 
 class Worker:
-    """Acts only while it holds the lease (driver/neutron/worker-lease.ts)."""
+    """Acts only while it holds the lease (neutron/worker-lease.ts)."""
 
     def __init__(self) -> None:
         paths = cfg.CONF.driver_agent

@@ -1,9 +1,9 @@
 /** The checks of `midonet status` that find containers whose DNS server is the forwarder, but does not respond. */
-import type { Core } from '../../../agent/core.ts'
+import type { Core } from '../../../core/core.ts'
 import type { DockerContainer } from '../../../driver/engine/docker.ts'
 import { limits as mirrorLimits } from '../../../driver/engine/mirror.ts'
+import type { Problem } from '../../../problems/index.ts'
 import { orAfter } from '../../../runtime/wait.ts'
-import type { Problem } from '../../../text/problem/index.ts'
 import { isWithin } from '../../../topology/cidr.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 

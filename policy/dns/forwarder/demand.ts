@@ -3,7 +3,7 @@
  * forwarder outlasts the setting: until dockerd has restarted without it, and the containers from before have stopped.
  */
 import { join } from 'node:path'
-import type { Settings } from '../../../agent/settings.ts'
+import type { Settings } from '../../../core/settings.ts'
 import type { DaemonDns } from '../../../driver/engine/daemon-dns.ts'
 import type { Scope } from '../../../runtime/scope.ts'
 import { StateFile } from '../../../runtime/state-file.ts'

@@ -6,16 +6,16 @@
  *
  * MidoNet's own containers never reach it: their queries go to the proxy, and the host drops the rest.
  */
-import type { Core, Feature } from '../../../agent/core.ts'
+import type { Core, Feature } from '../../../core/core.ts'
 import type { HostEvent } from '../../../datapath/link.ts'
 import type { DaemonDns } from '../../../driver/engine/daemon-dns.ts'
 import { dockerProblem } from '../../../driver/engine/mirror.ts'
 import { dnsForwarderLink } from '../../../gateway/host/nftables.ts'
+import type { Problem } from '../../../problems/index.ts'
 import type { Findings } from '../../../runtime/health.ts'
 import { idle, type Loop } from '../../../runtime/loop.ts'
 import { Scope } from '../../../runtime/scope.ts'
 import { onEvent, onLinks } from '../../../runtime/trigger.ts'
-import type { Problem } from '../../../text/problem/index.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import type { DnsFeature } from '../feature.ts'
 import { findUnreachable, hasInherited } from './containers.ts'

@@ -2,21 +2,21 @@
  * The addresses that containers with an egress list have on the networks of other drivers. The forwarder refuses
  * them. They are read from the containers' namespaces, because Docker lists a container only after its first packet.
  */
-import type { Core } from '../../../agent/core.ts'
+import type { Core } from '../../../core/core.ts'
 import { openLinks } from '../../../datapath/linux/rtnetlink.ts'
 import type { DockerContainer } from '../../../driver/engine/docker.ts'
 import { filtersLookups } from '../../../driver/model/policy/dns.ts'
+import { displayName } from '../../../names/names.ts'
+import type { Problem } from '../../../problems/index.ts'
 import { idle, type Loop } from '../../../runtime/loop.ts'
 import type { Scope } from '../../../runtime/scope.ts'
 import { until } from '../../../runtime/wait.ts'
-import { indexed } from '../../../text/cache.ts'
-import { hasCode } from '../../../text/error.ts'
-import { displayName } from '../../../text/names.ts'
-import type { Problem } from '../../../text/problem/index.ts'
 import { addressOf } from '../../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
 import type { Endpoint } from '../../../topology/model.ts'
 import { referrers, siblingsOf } from '../../../topology/referrers.ts'
+import { indexed } from '../../../values/cache.ts'
+import { hasCode } from '../../../values/error.ts'
 
 /** How long a client waits for Docker to list a container whose namespace is hidden. */
 const limits = { listingMs: 2_000 } as const

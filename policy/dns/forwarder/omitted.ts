@@ -3,7 +3,7 @@
  * has already published its ports. If that network has another driver, no endpoint shows that the container uses the
  * proxy, although its default route may now lead through MidoNet, where the forwarder is unreachable.
  */
-import type { Core } from '../../../agent/core.ts'
+import type { Core } from '../../../core/core.ts'
 import type { Scope } from '../../../runtime/scope.ts'
 import { onEvent } from '../../../runtime/trigger.ts'
 import { hostsBefore, policyFormat } from '../../../topology/host-format.ts'

@@ -1,6 +1,6 @@
 /** Tests of the background work and the long poll of the OpenStack integration. */
 import test, { type ExecutionContext } from 'ava'
-import { OpenStack, type OpenStackDependencies } from '../../../driver/openstack/openstack.ts'
+import { OpenStack, type OpenStackDependencies } from '../../../neutron/openstack.ts'
 import { FakeHost } from '../../gateway/fake.ts'
 import { codesOf, scopeOf } from '../../runtime/scope.ts'
 import { VirtualClock } from '../../runtime/virtual-clock.ts'

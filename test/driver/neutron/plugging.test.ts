@@ -2,7 +2,7 @@
 
 import test, { type ExecutionContext } from 'ava'
 import type { Link } from '../../../datapath/link.ts'
-import { Plugging } from '../../../driver/neutron/plugging.ts'
+import { Plugging } from '../../../neutron/plugging.ts'
 import { codesOf, scopeOf } from '../../runtime/scope.ts'
 import { VirtualClock } from '../../runtime/virtual-clock.ts'
 import { gone, network, openSync, port } from './world.ts'

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict'
 import test from 'ava'
-import type { NeutronChange, Resource } from '../../../driver/neutron/objects/resource.ts'
+import type { NeutronChange, Resource } from '../../../api/neutron-objects/resource.ts'
 import { kinds } from '../../../topology/model.ts'
 import type { Reader } from '../../../topology/store/store.ts'
 import { isLong, scaled } from '../../effort.ts'

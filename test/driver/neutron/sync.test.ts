@@ -1,9 +1,9 @@
 /** Late, duplicate and lost Neutron updates, and concurrent changes to the topology. */
 
 import test from 'ava'
-import { findUnboundNetworks } from '../../../driver/neutron/physical.ts'
-import { collectStatusReport } from '../../../driver/neutron/status-report.ts'
-import { formatProblem } from '../../../text/problem/index.ts'
+import { findUnboundNetworks } from '../../../neutron/physical.ts'
+import { collectStatusReport } from '../../../neutron/status-report.ts'
+import { formatProblem } from '../../../problems/index.ts'
 import { operationsMax } from '../../../topology/store/etcd/message.ts'
 import { given, gone, network, openGroup, openSync, port } from './world.ts'
 

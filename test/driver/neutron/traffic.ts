@@ -1,5 +1,5 @@
 /** Two in-memory hosts that forward through translated Neutron objects, and the frames that tests send. */
-import type { NeutronChange } from '../../../driver/neutron/objects/resource.ts'
+import type { NeutronChange } from '../../../api/neutron-objects/resource.ts'
 import { formatIp } from '../../../packet/address.ts'
 import { readField } from '../../../packet/flow-key.ts'
 import { kinds } from '../../../topology/model.ts'

@@ -1,5 +1,5 @@
 import test from 'ava'
-import { expiryMs, WorkerLease } from '../../../driver/neutron/worker-lease.ts'
+import { expiryMs, WorkerLease } from '../../../neutron/worker-lease.ts'
 import { openMemoryStore } from '../../../topology/store/memory.ts'
 
 test('one worker holds the lease until it stops renewing, and then its term is over', async (t) => {

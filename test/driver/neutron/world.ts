@@ -1,8 +1,8 @@
 /** Builders for Neutron objects, and a fixture that synchronizes them into a store. */
 
 import assert from 'node:assert/strict'
-import type { NeutronChange, Resource } from '../../../driver/neutron/objects/resource.ts'
-import { NeutronSync } from '../../../driver/neutron/sync.ts'
+import type { NeutronChange, Resource } from '../../../api/neutron-objects/resource.ts'
+import { NeutronSync } from '../../../neutron/sync.ts'
 import { Scope } from '../../../runtime/scope.ts'
 import { DeletionGuard } from '../../../topology/deletion-guard.ts'
 import { openMemoryStore } from '../../../topology/store/memory.ts'

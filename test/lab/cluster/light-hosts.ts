@@ -4,9 +4,9 @@
  */
 import { cpSync, existsSync, readFileSync } from 'node:fs'
 import type { ExecutionContext } from 'ava'
-import type { Timers } from '../../../agent/timers.ts'
 import type { Credentials } from '../../../cluster/credentials.ts'
 import type { ClusterMembership } from '../../../cluster/membership.ts'
+import type { Timers } from '../../../core/timers.ts'
 import { waitFor } from '../../wait.ts'
 import type { Result } from '../engine.ts'
 import {

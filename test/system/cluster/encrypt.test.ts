@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
-import { formatProblem } from '../../../text/problem/index.ts'
+import { formatProblem } from '../../../problems/index.ts'
 import { mustType, remedyIn, type } from '../../lab/cluster/commands.ts'
 import { type Machine, makeMachines } from '../../lab/cluster/light-hosts.ts'
 import { form } from '../../lab/cluster/state.ts'

@@ -3,7 +3,7 @@
  * three voters, so only the first host votes.
  */
 import test from 'ava'
-import { formatProblem } from '../../../text/problem/index.ts'
+import { formatProblem } from '../../../problems/index.ts'
 import { must, mustType, obey } from '../../lab/cluster/commands.ts'
 import { startMachines } from '../../lab/cluster/docker-hosts.ts'
 import { addressesOf, fetchPage, serve } from '../../lab/cluster/service.ts'

@@ -1,6 +1,6 @@
 /** The sizes of the maps, and their change at a restart, on the real kernel. */
 import test from 'ava'
-import { capacityOf } from '../../../agent/host/capacity.ts'
+import { capacityOf } from '../../../core/host/capacity.ts'
 import { findAttached } from '../../../datapath/ebpf/attach.ts'
 import { type EbpfDatapath, openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
 import type { MapSizes } from '../../../datapath/ebpf/maps.ts'

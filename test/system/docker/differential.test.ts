@@ -6,8 +6,8 @@
  * the wrong server, instead of failing like a denied one.
  */
 import test, { type ExecutionContext } from 'ava'
-import type { PathResponse } from '../../../diagnostics/trace/between.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
+import type { PathResponse } from '../../../trace/between.ts'
 import type { FlowLine } from '../../../traffic/history/history.ts'
 import { seed } from '../../effort.ts'
 import { Arrivals } from '../../lab/arrivals.ts'

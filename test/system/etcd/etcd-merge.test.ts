@@ -1,7 +1,7 @@
 /** Single hosts that merge their topologies into a real etcd. */
 import test from 'ava'
+import { mergeTopology } from '../../../backup/merge.ts'
 import { networkCalls } from '../../../driver/plugin/network-driver.ts'
-import { mergeTopology } from '../../../driver/recovery/merge.ts'
 import { openMemoryStore } from '../../../topology/store/memory.ts'
 import { openStore } from '../../../topology/store/open.ts'
 import { contents, contextOn, dockerId, endpointBody, networkBody } from '../../driver/agent.ts'

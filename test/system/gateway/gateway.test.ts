@@ -8,7 +8,7 @@
 import type { ChildProcess } from 'node:child_process'
 import { createInterface } from 'node:readline'
 import test from 'ava'
-import type { Problem } from '../../../text/problem/index.ts'
+import type { Problem } from '../../../problems/index.ts'
 import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { prepareFirewall } from '../../lab/release.ts'
 import { eventually, waitFor } from '../../wait.ts'

@@ -2,7 +2,7 @@
 import { execFileSync } from 'node:child_process'
 import { cpus } from 'node:os'
 import test from 'ava'
-import { capacityOf } from '../../../agent/host/capacity.ts'
+import { capacityOf } from '../../../core/host/capacity.ts'
 import { openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
 import { writeU16 } from '../../../packet/bytes.ts'
 import { checksum } from '../../../packet/checksum.ts'

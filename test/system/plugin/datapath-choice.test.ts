@@ -4,8 +4,8 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import type { Settings } from '../../../agent/settings.ts'
-import { cleanDatapath, openDatapath } from '../../../agent/worker/open-datapath.ts'
+import type { Settings } from '../../../core/settings.ts'
+import { cleanDatapath, openDatapath } from '../../../core/worker/open-datapath.ts'
 import { removeDatapath } from '../../../datapath/ovs/module.ts'
 import { openOvsDatapath } from '../../../datapath/ovs/ovs-datapath.ts'
 

@@ -15,7 +15,7 @@ import {
   status,
 } from '@grpc/grpc-js'
 import debug from 'debug'
-import type { Problem } from '../../../text/problem/index.ts'
+import type { Problem } from '../../../problems/index.ts'
 import { StoreError } from '../../error.ts'
 import { etcdError, unreachable } from './error.ts'
 import {

@@ -1,9 +1,9 @@
 /** Decoding of etcd keys into object changes. Values that are invalid in this version's model are ignored. */
 
 import { isDeepStrictEqual } from 'node:util'
-import { errorMessage } from '../../../text/error.ts'
+import type { Problem } from '../../../problems/index.ts'
 import { escapeControls } from '../../../text/escape.ts'
-import type { Problem } from '../../../text/problem/index.ts'
+import { errorMessage } from '../../../values/error.ts'
 import { TopologyError } from '../../error.ts'
 import { type Kind, kinds, type ObjectOf } from '../../model.ts'
 import { parseObject } from '../../parse.ts'

@@ -1,7 +1,7 @@
 /** Restoration of a host's ephemeral objects after its lease was lost, retried until it succeeds. */
 import debug from 'debug'
 import { type Clock, realClock } from '../../../runtime/clock.ts'
-import { errorMessage } from '../../../text/error.ts'
+import { errorMessage } from '../../../values/error.ts'
 import { StoreError } from '../../error.ts'
 import { nameOf } from '../draft.ts'
 import type { Change, Store } from '../store.ts'

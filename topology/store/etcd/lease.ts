@@ -2,8 +2,8 @@
 
 import { createHash } from 'node:crypto'
 import debug from 'debug'
-import { errorMessage } from '../../../text/error.ts'
-import type { Problem } from '../../../text/problem/index.ts'
+import type { Problem } from '../../../problems/index.ts'
+import { errorMessage } from '../../../values/error.ts'
 import type { EtcdCalls } from './client.ts'
 
 const log = debug('midonet:etcd')

@@ -4,8 +4,8 @@
  */
 
 import { rename, rm } from 'node:fs/promises'
-import { errorMessage } from '../../../text/error.ts'
-import { formatProblem, type Problem } from '../../../text/problem/index.ts'
+import { formatProblem, type Problem } from '../../../problems/index.ts'
+import { errorMessage } from '../../../values/error.ts'
 import { StoreError } from '../../error.ts'
 import {
   type LevelReplica,

@@ -11,8 +11,8 @@
  */
 
 import debug from 'debug'
+import type { Problem } from '../../../problems/index.ts'
 import { type Clock, realClock } from '../../../runtime/clock.ts'
-import type { Problem } from '../../../text/problem/index.ts'
 import { DeletionGuard } from '../../deletion-guard.ts'
 import { StoreError } from '../../error.ts'
 import type { Kind, ObjectOf } from '../../model.ts'

@@ -5,8 +5,8 @@
 import { X509Certificate } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { createSecureContext, type SecureContext } from 'node:tls'
-import { errorMessage } from '../../../text/error.ts'
-import type { Problem } from '../../../text/problem/index.ts'
+import type { Problem } from '../../../problems/index.ts'
+import { errorMessage } from '../../../values/error.ts'
 import { StoreError } from '../../error.ts'
 
 /** Paths of PEM files. A CA or a certificate enables TLS. */

@@ -5,9 +5,9 @@
  */
 
 import debug from 'debug'
+import type { Problem } from '../../../problems/index.ts'
 import type { Clock } from '../../../runtime/clock.ts'
-import { errorMessage } from '../../../text/error.ts'
-import type { Problem } from '../../../text/problem/index.ts'
+import { errorMessage } from '../../../values/error.ts'
 import { StoreError } from '../../error.ts'
 import type { Written } from '../leveldb.ts'
 import type { Objects } from '../objects.ts'

@@ -1,0 +1,54 @@
+/** The agent's process: its environment, its signals and its end. */
+
+import type { EarlySocket } from '../api/early-socket.ts'
+import { checkProxySocket } from '../api-proxy/socket-path.ts'
+import { withCluster } from '../cluster/settings.ts'
+import { markNamespace } from '../core/host/namespace-mark.ts'
+import { createStopper } from '../core/restart.ts'
+import { doubtfulVariables, readSettings } from '../core/settings.ts'
+import { readTimers } from '../core/timers.ts'
+import { fastPathRemoved } from '../diagnostics/status/fast-path.ts'
+import { stackOf } from '../files/stack.ts'
+import { Emitter } from '../runtime/emitter.ts'
+import { Scope } from '../runtime/scope.ts'
+import { errorMessage, reportedElsewhere } from '../values/error.ts'
+import { openPlatform } from './platform.ts'
+import { startAgent } from './start.ts'
+
+/** Runs the agent until SIGTERM or SIGINT. `earlySocket` is the managed plugin's socket, which is already open. */
+export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
+  process.on('uncaughtException', (error) => {
+    console.error(`midonet: the agent failed: ${stackOf(error)}`)
+    process.exit(1)
+  })
+  const given = readSettings(process.env)
+  const settings = withCluster(given)
+  checkProxySocket(settings)
+  const timers = readTimers(process.env)
+  for (const one of doubtfulVariables(process.env)) console.error(`midonet: ${one}`)
+  if (settings.fastPath === 'on') console.error(`midonet: ${fastPathRemoved}`)
+  const scope = new Scope()
+  const reloads = new Emitter()
+  process.on('SIGHUP', () => reloads.emit())
+  const starting = startAgent(scope, {
+    given,
+    settings,
+    timers,
+    platform: openPlatform(scope, settings),
+    earlySocket,
+    reloads,
+    onListening: markNamespace,
+    restart: (handover) => void stopper.restart(handover),
+  })
+  const stopper = createStopper(async () => {
+    // A start that is under way would open resources after the scope has released them.
+    await starting?.catch(reportedElsewhere)
+    await scope.close()
+  })
+  try {
+    await starting
+  } catch (error) {
+    console.error(`midonet: ${errorMessage(error)}`)
+    await stopper.exit(1)
+  }
+}

@@ -1,0 +1,241 @@
+/**
+ * The start of an agent, in two phases. The first opens the sockets, because Docker waits only seconds for a plugin.
+ * Their handlers wait for the second, which opens the store, builds the core and starts the features.
+ *
+ * The scope undoes this. Its drain steps are those of the features, then the closing of the sockets, and then the end
+ * of the forwarding worker. The store is opened before all its users, and therefore closes after them.
+ */
+
+import { mkdirSync } from 'node:fs'
+import { createApi, createFrontApi } from '../api/api.ts'
+import { driverRoutes } from '../api/driver.ts'
+import type { EarlySocket } from '../api/early-socket.ts'
+import { keepSocket } from '../api/kept-socket.ts'
+import type { Routes } from '../api/routes.ts'
+import { listenOnSocket } from '../api/socket.ts'
+import { listenOnTls } from '../api/tls.ts'
+import { restoreRunningHost } from '../backup/backup.ts'
+import { Cluster } from '../cluster/cluster.ts'
+import type { Core } from '../core/core.ts'
+import { announceBalancing } from '../core/host/balancing.ts'
+import { capacityOf, usableMemory } from '../core/host/capacity.ts'
+import { followHost } from '../core/host/host.ts'
+import { installHostCommand } from '../core/host/host-command.ts'
+import { loadHostId } from '../core/host/host-id.ts'
+import { removePidFile, writePidFile } from '../core/host/pid-file.ts'
+import type { Stopper } from '../core/restart.ts'
+import type { Settings } from '../core/settings.ts'
+import type { Timers } from '../core/timers.ts'
+import { WorkerSupervisor } from '../core/worker/supervisor.ts'
+import { startingStatus } from '../diagnostics/status/collect.ts'
+import type { StatusSections } from '../diagnostics/status/status.ts'
+import { type Driver, startDriver } from '../driver/driver.ts'
+import type { StartedDriver, TimedCall } from '../driver/plugin/server.ts'
+import { openPluginSockets } from '../driver/sockets.ts'
+import { startGateway } from '../gateway/gateway.ts'
+import { Emitter } from '../runtime/emitter.ts'
+import { Scope } from '../runtime/scope.ts'
+import type { Source } from '../runtime/trigger.ts'
+import { DeletionGuard } from '../topology/deletion-guard.ts'
+import { HostQueries } from '../topology/host-queries.ts'
+import { Liveness } from '../topology/liveness.ts'
+import type { Revision, Store } from '../topology/store/store.ts'
+import { errorMessage, reportedElsewhere } from '../values/error.ts'
+import { FeatureList } from './feature-list.ts'
+import { startFeatures } from './features.ts'
+import { releaseMemory } from './memory.ts'
+import { apiSocketOf, stateFileOf } from './paths.ts'
+import type { Platform } from './platform.ts'
+
+/** The dependencies of an agent. */
+export interface AgentDependencies {
+  /** The settings as the operator gave them, and with those of the host's cluster. */
+  readonly given: Settings
+  readonly settings: Settings
+  readonly timers: Timers
+  readonly platform: Platform
+  readonly earlySocket?: EarlySocket | undefined
+  /** Emits when the API must read its certificate and tokens again. */
+  readonly reloads: Source<void>
+  /** Called when the sockets have shown that no other agent is running. */
+  readonly onListening: () => void
+  readonly restart: (handover: Parameters<Stopper['restart']>[0]) => void
+}
+
+interface Started {
+  readonly driver: StartedDriver
+  readonly api: ReturnType<typeof createApi>
+}
+
+/** Starts an agent. If this fails, closing the scope releases everything that was opened. */
+export async function startAgent(scope: Scope, dependencies: AgentDependencies): Promise<void> {
+  const { settings } = dependencies
+  mkdirSync(settings.runDir, { recursive: true, mode: 0o755 })
+  const sockets = new Scope(scope)
+  // The handlers of the sockets wait for the promise of the whole start.
+  const started: Promise<Started> = Promise.resolve()
+    .then(() => openSockets(sockets, dependencies, started))
+    .then(() => {
+      writePidFile(settings.runDir)
+      scope.onClose(() => removePidFile(settings.runDir))
+      dependencies.onListening()
+      return startSecondPhase(scope, dependencies, sockets)
+    })
+  await started
+}
+
+async function openSockets(
+  scope: Scope,
+  dependencies: AgentDependencies,
+  started: Promise<Started>,
+): Promise<void> {
+  const { settings, platform, earlySocket, reloads } = dependencies
+  const driver = started.then((one) => one.driver)
+  // Each call returns the failure of a start to Docker, but there may be no call.
+  driver.catch(reportedElsewhere)
+  const api = createFrontApi(
+    started.then((one) => one.api),
+    () => startingStatus(settings),
+  )
+  await openPluginSockets(scope, { settings, earlySocket, links: platform.links, started: driver })
+  keepSocket(scope, 'api-socket', await listenOnSocket(apiSocketOf(settings), api))
+  const {
+    apiListen: listen,
+    apiCertificate: certificate,
+    apiKey: key,
+    apiTokens: tokens,
+  } = settings
+  if (listen === undefined) return
+  const tls = scope.own(await listenOnTls({ listen, certificate, key, tokens }, api))
+  const reload = () => {
+    try {
+      tls.reload()
+    } catch (error) {
+      console.error(
+        `midonet: cannot reload the API's certificate and tokens: ${errorMessage(error)}`,
+      )
+    }
+  }
+  scope.onClose(reloads.watch(reload))
+}
+
+async function startSecondPhase(
+  scope: Scope,
+  dependencies: AgentDependencies,
+  sockets: Scope,
+): Promise<Started> {
+  const { given, timers, platform, restart } = dependencies
+  const { links, client, access } = platform
+  const hostId = loadHostId(given.stateDir)
+  if (given.managedSocket !== undefined) installHostCommand(given.stateDir)
+  const deletionGuard = new DeletionGuard()
+  scope.addProblems('the deletion guard', () => deletionGuard.problems)
+  const cluster = new Cluster(scope, { settings: given, timers, links, client, hostId, restart })
+  const settings = await cluster.start(deletionGuard)
+  const store = await cluster.openStore(settings, deletionGuard)
+  const underlay = settings.encrypt === 'on' ? undefined : settings.underlay
+  await followHost(scope, { store, hostId, links, underlay, nat: cluster.member?.membership })
+  const liveness = new Liveness(scope, store, hostId, platform.probeKernel)
+  const shared = { settings, timers, hostId, store, liveness, links, deletionGuard }
+  const gateway = startGateway(scope, {
+    store,
+    links,
+    hostId,
+    deletionGuard,
+    isForwarding: () => forwarding.isForwarding,
+    checkMs: timers.gatewayCheck,
+    ...platform.firewall,
+  })
+  const forwarding = superviseWorker(scope, dependencies, store, hostId)
+  announceBalancing(scope, store, hostId, () => forwarding.balances)
+  const features = new FeatureList<StatusSections>(scope)
+  const settled = async (revision: Revision) => {
+    await Promise.all([gateway.settled(revision), features.settled()])
+    // Later revisions may contain the NAT rules of the gateway's uplinks, and the port of the DNS proxy.
+    await forwarding.settled(Math.max(revision, store.revision))
+  }
+  const driver = await startDriver(scope, {
+    ...shared,
+    client,
+    access,
+    settled,
+    memoryBytes: usableMemory(),
+    resolvePublishedPort: async (address, port) => gateway.proxyTarget(address, port),
+  })
+  const { context, cni: _, ...driverParts } = driver
+  const { names, containers } = driver
+  const driverCalls = new Emitter<TimedCall>()
+  const core: Core = {
+    ...shared,
+    ...driverParts,
+    queries: new HostQueries(scope, store, hostId),
+    selector: containers.selector,
+    sandboxes: access.sandboxes,
+    driverCalls,
+    gateway,
+    forwarding,
+  }
+  await startFeatures(features, core, cluster)
+  scope.onDrain(() => sockets.close())
+  forwarding.start()
+  releaseMemory(scope, forwarding)
+  const routes = [routesOf(core, driver, settled), ...features.routes]
+  const timed = (call: TimedCall) => driverCalls.emit(call)
+  return {
+    driver: { context, names, starting: forwarding.started(), timed },
+    api: createApi({ store, names, settled, drainBefore: features.drainBefore, routes }),
+  }
+}
+
+function superviseWorker(
+  scope: Scope,
+  { settings, timers, platform }: AgentDependencies,
+  store: Store,
+  hostId: string,
+): WorkerSupervisor {
+  const { connectionLimit, datapath, stateDir } = settings
+  const capacity = capacityOf()
+  const share = (connectionLimit ?? 0) >> 2
+  const {
+    flowLimit = capacity.flowLimit,
+    portConnectionLimit = Math.max(share, capacity.portConnectionLimit),
+  } = settings
+  return new WorkerSupervisor(scope, {
+    store,
+    startThread: platform.startThread,
+    settings: {
+      flowLimit,
+      sizes: {
+        flows: flowLimit,
+        floodNodes: capacity.floodNodes,
+        connections: connectionLimit ?? capacity.connectionLimit,
+        hasSoftLimits: settings.portConnectionLimit === undefined,
+        keepsConnections: connectionLimit === undefined,
+      },
+      portConnectionLimit,
+      hostId,
+      datapath,
+      timers,
+      stateDir,
+      stateFile: stateFileOf(settings),
+      isEncryptedOnly: settings.encrypt === 'on',
+    },
+  })
+}
+
+function routesOf(
+  core: Core,
+  driver: Driver,
+  settled: (revision: Revision) => Promise<void>,
+): Routes {
+  return driverRoutes({
+    store: core.store,
+    settled,
+    cni: driver.cni,
+    restore: (text) => restoreRunningHost(core, text),
+    confirm(source) {
+      driver.reconciler.soon()
+      return core.deletionGuard.confirm(source)
+    },
+  })
+}
