@@ -34,7 +34,7 @@ export function obstacleOf({
   return isTooNew ? `has one that needs glibc ${glibc}` : undefined
 }
 
-/** Returns the folder for `putEtcd`. A release does not use the shared cache, which may be old. @throws PackagingError */
+/** Returns the folder for `putEtcd`. A release avoids the shared cache, which may be old. @throws PackagingError */
 export function fetchEtcd(target: Target, isRelease: boolean): string {
   const name = `bundled-etcd-3.${release.minor}-${target.name}`
   const folder = join(isRelease ? workOf(target) : cache, name)
@@ -57,7 +57,7 @@ export function downloadEtcd(to: string, target: Target, suites: readonly string
   throw new PackagingError(
     'MISSING',
     `a cluster needs etcd 3.${release.minor}.${release.leastPatch} or a later 3.${release.minor}, but Debian ` +
-      `${obstacles.join(', ')}. To build a package for single hosts, add these words to the npm command: -- ${withoutEtcd}`,
+      `${obstacles.join(', ')}. To build for single hosts, add these words to the npm command: -- ${withoutEtcd}`,
   )
 }
 

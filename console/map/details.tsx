@@ -115,7 +115,8 @@ function Lists({ containers }: { containers: readonly ContainerSummary[] }) {
   const endpoints = containers.flatMap((container) => container.endpoints)
   const policies = [...groupBy(endpoints, ({ lists, groups }) => JSON.stringify([lists, groups]))]
   const textOf = (list: readonly string[]) =>
-    `${list.slice(0, entriesMax).join(' ') || 'none'}${list.length > entriesMax ? ` and ${list.length - entriesMax} more` : ''}`
+    (list.slice(0, entriesMax).join(' ') || 'none') +
+    (list.length > entriesMax ? ` and ${list.length - entriesMax} more` : '')
   const sections = policies.map(([key, same]) => {
     const { lists = {}, groups = [] } = same[0] ?? {}
     return (

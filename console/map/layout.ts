@@ -104,7 +104,8 @@ function roundedPath(points: readonly Point[]): string {
     return `${from.x + (to.x - from.x) * share} ${from.y + (to.y - from.y) * share}`
   }
   const parts = points.map((point, at) => {
-    const [before, after] = [points[at - 1], points[at + 1]]
+    const before = points[at - 1]
+    const after = points[at + 1]
     if (before === undefined || after === undefined)
       return `${before ? 'L' : 'M'}${point.x} ${point.y}`
     return `L${toward(point, before)}Q${point.x} ${point.y} ${toward(point, after)}`

@@ -53,8 +53,8 @@ export function Viewport({ name, arrange, children, ...scene }: ViewportProps) {
     onPointerMove(event: PointerEvent) {
       const [from, to] = [pointers.get(event.pointerId), pointOf(event)]
       if (from === undefined) return
-      const other = [...pointers.values()].find((one) => one !== from)
-      const distance = (one: Point, to: Point) => Math.hypot(one.x - to.x, one.y - to.y)
+      const other = [...pointers.values()].find((point) => point !== from)
+      const distance = (a: Point, b: Point) => Math.hypot(a.x - b.x, a.y - b.y)
       pointers.set(event.pointerId, to)
       dragged.current += distance(from, to)
       if (other === undefined) pan(to.x - from.x, to.y - from.y)
@@ -74,22 +74,32 @@ export function Viewport({ name, arrange, children, ...scene }: ViewportProps) {
       <svg ref={svg} width={visible.width} height={visible.height} aria-label={name} {...events}>
         <g transform={`translate(${camera.x} ${camera.y}) scale(${camera.scale})`}>{children}</g>
       </svg>
-      <div class="zoom">
-        {arrange && (
-          <button type="button" title="Make room for the new connections" onClick={arrange}>
-            Arrange
-          </button>
-        )}
-        <button type="button" aria-label="Zoom in" onClick={() => zoom(limits.step)}>
-          +
-        </button>
-        <button type="button" aria-label="Zoom out" onClick={() => zoom(1 / limits.step)}>
-          −
-        </button>
-        <button type="button" onClick={fit}>
-          Fit
-        </button>
-      </div>
+      <Buttons arrange={arrange} zoom={zoom} fit={fit} />
     </>
+  )
+}
+
+function Buttons({
+  arrange,
+  zoom,
+  fit,
+}: Pick<ViewportProps, 'arrange'> & Pick<ReturnType<typeof useCamera>, 'zoom' | 'fit'>) {
+  return (
+    <div class="zoom">
+      {arrange && (
+        <button type="button" title="Make room for the new connections" onClick={arrange}>
+          Arrange
+        </button>
+      )}
+      <button type="button" aria-label="Zoom in" onClick={() => zoom(limits.step)}>
+        +
+      </button>
+      <button type="button" aria-label="Zoom out" onClick={() => zoom(1 / limits.step)}>
+        −
+      </button>
+      <button type="button" onClick={fit}>
+        Fit
+      </button>
+    </div>
   )
 }

@@ -1,4 +1,4 @@
-/** The page of the policies. It starts with what needs a decision: denials, observed applications and unused entries. */
+/** The policy page. It starts with what needs a decision: denials, observed applications and unused entries. */
 import { groupBy } from '../../topology/group-by.ts'
 import type { PageProps } from '../agent.ts'
 import { findDenials } from '../denials.ts'

@@ -27,14 +27,14 @@ test('each interface name has an exclusion, and each exclusion is used', (t) => 
 test('the interface names of every file that creates an interface are known', (t) => {
   const creation =
     /(?<!function )(\.createVeth|openTap|ensureTunnelDevice)\(|'link', 'add'|`create datapath/
-  const files = ['agent', 'datapath', 'driver', 'forwarder', 'gateway'].flatMap((folder) =>
+  const files = ['bgp', 'core', 'datapath', 'driver', 'forwarder', 'gateway', 'neutron'].flatMap((folder) =>
     readdirSync(join(project, folder), { recursive: true, encoding: 'utf8' })
       .filter((name) => name.endsWith('.ts'))
       .map((name) => join(folder, name)),
   )
   t.deepEqual(
     files.filter((path) => creation.test(readProjectFile(path))).sort(),
-    Object.keys(linksBySource),
+    Object.keys(linksBySource).sort(),
     'add the names to test/lab/link-names.ts',
   )
 })

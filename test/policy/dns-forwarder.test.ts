@@ -3,7 +3,7 @@ import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import dns from 'dns-packet'
-import { Choice } from '../../policy/dns/forwarder/demand.ts'
+import { ForwarderDemand } from '../../policy/dns/forwarder/demand.ts'
 import { ListedAddresses, type ListedDependencies } from '../../policy/dns/forwarder/listed.ts'
 import { Relay, type Verdict } from '../../policy/dns/forwarder/relay.ts'
 import { limits } from '../../policy/dns/resolver.ts'
@@ -107,9 +107,9 @@ test('the forwarder is needed until dockerd and its containers have lost the set
     isInForce: true,
     ...(instance !== undefined && { instance }),
   })
-  t.false(new Choice(scopeOf(t), file).isNeeded(daemon('1', '10.0.0.2'), ['a']))
-  t.true(new Choice(scopeOf(t), file).isNeeded(daemon('1', '169.254.0.53'), []))
-  const next = new Choice(scopeOf(t), file)
+  t.false(new ForwarderDemand(scopeOf(t), file).isNeeded(daemon('1', '10.0.0.2'), ['a']))
+  t.true(new ForwarderDemand(scopeOf(t), file).isNeeded(daemon('1', '169.254.0.53'), []))
+  const next = new ForwarderDemand(scopeOf(t), file)
   t.true(next.isNeeded(daemon('1'), []))
   t.true(next.isNeeded(daemon('1'), ['a']))
   t.true(next.isNeeded(daemon(undefined), undefined))
@@ -121,7 +121,7 @@ test('the forwarder is needed until dockerd and its containers have lost the set
 test('the servers of one run of dockerd stay in force through edits and restarts of the agent', (t) => {
   const file = join(directoryOf(t), 'dns-forwarder')
   const edited = { servers: ['169.254.0.53'], search: [], isInForce: false, instance: '1' }
-  const follow = (changes: object) => new Choice(scopeOf(t), file).follow({ ...edited, ...changes })
+  const follow = (changes: object) => new ForwarderDemand(scopeOf(t), file).follow({ ...edited, ...changes })
   t.false(follow({}))
   t.true(follow({ instance: '2', isInForce: true }))
   t.true(follow({ instance: '2' }))

@@ -5,202 +5,45 @@ import test from 'ava'
 
 const root = new URL('../../..', import.meta.url).pathname
 
-const devices = ['simulator/table', 'simulator/state', 'simulator/device'] as const
-const walks = [...devices, 'simulator/explain', 'simulator/walk', 'simulator/chain'] as const
-const simulator = [...walks, 'simulator', 'simulator/compile'] as const
-const pure = ['packet', 'text', 'topology'] as const
-const basics = [...pure, 'runtime'] as const
-const forwarding = [
-  ...pure,
-  'runtime/invariant.ts',
-  'runtime/offenders.ts',
-  'datapath/datapath.ts',
-  'datapath/pools.ts',
-  ...simulator,
-] as const
-const forwarder = ['forwarder/flow', 'forwarder/sync', 'forwarder'] as const
-const driverBase = [...basics, 'datapath/link.ts', 'driver', 'driver/engine/docker.ts'] as const
-const driverModel = [...driverBase, 'driver/engine/docker-swarm.ts', 'driver/model'] as const
-const driverParts = [
-  'driver/engine',
-  'driver/plugin',
-  'driver/swarm',
-  'driver/dns',
-  'driver/cni',
-  'driver/reconcile',
-  'driver/recovery',
-  'driver/container',
-] as const
-const gatewayBase = [...basics, 'datapath/link.ts', 'gateway/error.ts'] as const
-const gatewayHost = [...gatewayBase, 'gateway/uplink', 'gateway/host'] as const
-/** What the agent's core consists of. The features receive it. */
-const core = [
-  ...forwarding,
-  ...forwarder,
-  ...driverModel,
-  ...driverParts,
-  ...gatewayHost,
-  'api',
-  'datapath',
-  'datapath/linux',
-  'driver/neutron/objects',
-  'driver/driver.ts',
-  'gateway',
-] as const
-const feature = [...core, 'agent'] as const
-const features = [
-  'cluster',
-  'diagnostics',
-  'driver/api-proxy',
-  'driver/openstack',
-  'driver/restart',
-  'bgp/feature.ts',
-  'bgp/host.ts',
-  'vtep/feature.ts',
-  'diagnostics/trace',
-  'policy',
-  'traffic',
-] as const
-const client = ['text', 'cli'] as const
-
 /**
- * The layers from the bottom up: a folder or a file, followed by the lower layers that it may import. A
- * subfolder belongs to the layer of its parent unless it is listed. Files at the root may import anything.
+ * The layers of each folder, from the bottom up. A layer imports only lower ones, and the members of a layer do not
+ * import each other. `*` stands for everything that is not listed.
  */
-const layers: readonly (readonly [folder: string, ...below: readonly string[]])[] = [
-  ['packet'],
-  ['text'],
-  ['runtime', 'text'],
-  ['topology', 'packet', 'text', 'runtime'],
-  ['datapath/pools.ts', 'packet'],
-  ['datapath/datapath.ts', 'packet', 'datapath/pools.ts'],
-  ['datapath/link.ts'],
-  ['datapath/linux', 'packet', 'text', 'datapath/link.ts'],
-  [
-    'datapath',
-    ...['packet', 'text', 'datapath/linux'],
-    ...['datapath/datapath.ts', 'datapath/pools.ts', 'datapath/link.ts'],
-  ],
-  ['simulator/table', 'packet'],
-  ['simulator/state', 'packet', 'simulator/table'],
-  ['simulator/device', 'packet', 'topology', 'simulator/table', 'simulator/state'],
-  ['simulator/explain', 'text', 'topology'],
-  ['simulator/walk', 'packet', ...devices, 'simulator/explain'],
-  [
-    'simulator/chain',
-    'packet',
-    'topology/policy/entry.ts',
-    ...devices,
-    'simulator/explain',
-    'simulator/walk',
-  ],
-  ['simulator', 'packet', 'text', 'topology', ...walks],
-  ['simulator/compile', 'packet', 'text', 'topology', ...devices],
-  ['forwarder/flow', ...forwarding],
-  ['forwarder/sync', ...forwarding],
-  ['forwarder', ...forwarding, 'forwarder/flow', 'forwarder/sync'],
-  ['api', ...basics],
-  ['driver', ...basics, 'datapath/link.ts'],
-  ['driver/engine/docker-swarm.ts', ...basics, 'driver'],
-  ['driver/engine/docker-events.ts'],
-  [
-    'driver/engine/docker.ts',
-    ...basics,
-    'driver',
-    'driver/engine/docker-events.ts',
-    'driver/engine/docker-swarm.ts',
-  ],
-  ['driver/neutron/objects', ...basics, 'api'],
-  ['driver/model', ...driverBase, 'driver/engine/docker-swarm.ts', 'driver/neutron/objects'],
-  ['driver/engine', ...driverModel, 'driver/engine/docker-events.ts'],
-  ['driver/container', ...driverModel, 'driver/engine', 'driver/engine/docker-events.ts', 'api'],
-  ['driver/dns', ...driverModel, 'driver/engine', 'driver/container'],
-  ['driver/plugin', ...driverModel, 'driver/container', 'driver/dns'],
-  [
-    'driver/swarm',
-    ...driverModel,
-    'driver/engine',
-    'driver/engine/docker-events.ts',
-    'driver/container',
-    'driver/plugin',
-  ],
-  ['driver/cni', ...driverModel, 'driver/plugin'],
-  [
-    'driver/reconcile',
-    ...driverModel,
-    'driver/engine',
-    'driver/engine/docker-events.ts',
-    'driver/container',
-    'driver/plugin',
-    'driver/cni',
-  ],
-  ['driver/recovery', ...driverModel, 'api'],
-  ['driver/neutron', ...driverModel, 'driver/neutron/objects', 'api'],
-  [
-    'driver/reconcile/sandbox-reader.ts',
-    ...driverModel,
-    'driver/dns',
-    'driver/reconcile',
-    'datapath/linux',
-  ],
-  ['driver/driver.ts', ...driverModel, ...driverParts],
-  ['driver/sockets.ts', ...driverModel, ...driverParts, 'api'],
-  ['gateway/error.ts', 'text', 'datapath/link.ts'],
-  ['gateway/uplink', ...gatewayBase],
-  ['gateway/host', ...gatewayBase, 'gateway/uplink', 'datapath/linux'],
-  ['gateway', ...gatewayHost],
-  ['cli', 'text', 'packet'],
-  ['cli/resource', ...client],
-  ['cli/shell', ...client, 'packet', 'cli/resource'],
-  ['cli/command.ts', 'cli/shell'],
-  ['traffic/entries.ts', 'topology', 'api/policy.ts'],
-  [
-    'console',
-    'traffic/entries.ts',
-    'topology/policy/entry.ts',
-    'api/console-view.ts',
-    'api/inspect-view.ts',
-    'api/inspect-text.ts',
-    'api/policy.ts',
-    'api/suggestion-text.ts',
-    'topology/group-by.ts',
-  ],
-  ['agent', ...core],
-  ['driver/api-proxy', ...feature],
-  ['driver/openstack', ...feature, 'driver/neutron'],
-  ['bgp/host.ts', ...feature],
-  ['bgp/feature.ts', ...feature, 'bgp/host.ts'],
-  ['vtep/feature.ts', ...feature],
-  ['cluster', ...feature],
-  ['policy', ...feature],
-  ['driver/restart', ...feature, 'driver/engine/docker-events.ts'],
-  ['diagnostics/trace', ...feature, 'cluster', 'policy'],
-  ['traffic', ...feature, 'traffic/entries.ts', 'policy', 'diagnostics/trace'],
-  ['diagnostics', ...feature, 'cluster', 'policy', 'diagnostics/trace', 'traffic'],
-  [
-    'agent/start',
-    ...feature,
-    ...features,
-    'driver/sockets.ts',
-    'driver/reconcile/sandbox-reader.ts',
-  ],
-  [
-    'cli/midonet',
-    ...client,
-    'topology',
-    'datapath/linux',
-    'api',
-    'driver/recovery',
-    'agent',
-    'cluster',
-    'diagnostics/trace',
-    'traffic/entries.ts',
+const layers: Readonly<Record<string, readonly string[]>> = {
+  '': [
+    'values packet',
+    'text',
+    'files names',
+    'problems',
+    'runtime',
+    'topology datapath',
+    'simulator api',
+    'forwarder driver gateway',
+    'core backup',
+    'api-proxy bgp cluster container-restart neutron policy vtep',
+    'trace',
     'traffic',
     'diagnostics',
+    'agent cli console',
+    'packaging *',
   ],
-  ['packaging', 'text', 'cli/midonet'],
-]
-const folders = layers.map(([folder]) => folder)
+  'simulator/': ['table explain', 'state', 'device', 'walk', 'chain', '*', 'compile'],
+  'forwarder/': ['flow sync', '*'],
+  'driver/': ['*', 'container', 'dns', 'plugin', 'swarm cni', 'reconcile', 'driver.ts sockets.ts'],
+  'cli/': ['*', 'midonet'],
+}
+
+/** The lower layers that a folder does without. */
+const excluded: Readonly<Record<string, RegExp>> = {
+  // These two are deterministic, and the forwarder knows only the interface of a datapath.
+  simulator: /^(datapath|runtime|files)\//,
+  forwarder: /^(datapath\/(?!datapath|pools)|runtime\/(?!offenders|invariant)|files|api)/,
+  // These two act only through the topology and the host's interfaces.
+  driver: /^(simulator|datapath\/(?!link|linux))/,
+  gateway: /^(simulator|api|datapath\/(?!link|linux))/,
+  // A browser runs it.
+  console: /^(?!console|api|topology|traffic\/entries)/,
+}
 
 /** The third-party packages, each with the files or folders that may import it. */
 const packages: Record<string, readonly string[]> = {
@@ -236,22 +79,8 @@ const packages: Record<string, readonly string[]> = {
   'elkjs/lib/elk-api.js': ['console/map/layout.ts'],
   'elkjs/lib/elk-worker.min.js?url': ['console/map/layout.ts'],
   'tldts-icann': ['console/map/units.ts'],
-  'lru-cache': ['driver/', 'gateway/', 'cluster/', 'policy/', 'traffic/', 'diagnostics/'],
+  'lru-cache': ['driver/', 'neutron/', 'vtep/', 'cluster/', 'policy/', 'traffic/', 'diagnostics/'],
   commander: ['cli/midonet/'],
-  debug: [
-    'runtime/',
-    'topology/',
-    'datapath/',
-    'forwarder/forwarder.ts',
-    'api/',
-    'driver/',
-    'gateway/',
-    'main.ts',
-    'agent/',
-    'cluster/',
-    'diagnostics/',
-    'policy/',
-  ],
 }
 
 interface Source {
@@ -260,7 +89,7 @@ interface Source {
   readonly imports: readonly string[]
 }
 
-const topFolders = new Set(folders.map((folder) => folder.split('/')[0] ?? ''))
+const topFolders = layers['']?.join(' ').match(/[\w-]+/g) ?? []
 const sources: readonly Source[] = ['', ...topFolders].flatMap((folder) =>
   readdirSync(join(root, folder), { recursive: folder !== '', encoding: 'utf8' })
     .filter((name) => /\.tsx?$/.test(name) && !name.endsWith('.d.ts'))
@@ -280,11 +109,13 @@ function resolve(path: string, target: string): string {
   return relative(root, join(root, dirname(path), target))
 }
 
-/** Returns the layer of a file, or an empty string for a file at the root. */
-function folderOf(path: string): string {
-  for (let folder = path; folder !== '.'; folder = dirname(folder))
-    if (folders.includes(folder)) return folder
-  return ''
+/** Returns whether an import within `folder` stays in its part, or leads to a lower layer. */
+function isDownward(folder: string, from: string, to: string): boolean {
+  const rows = layers[folder]?.map((row) => row.split(' ')) ?? []
+  const partOf = (path: string) =>
+    rows.flat().find((part) => part === path.slice(folder.length).split('/')[0]) ?? '*'
+  const layerOf = (path: string) => rows.findIndex((row) => row.includes(partOf(path)))
+  return partOf(from) === partOf(to) || layerOf(to) < layerOf(from)
 }
 
 /** Lists the imports that violate the layering, as `file imports target`. */
@@ -295,23 +126,17 @@ function wrongImports(all: readonly Source[]): string[] {
 }
 
 function isAllowed(path: string, target: string): boolean {
-  const folder = folderOf(path)
+  const [folder = ''] = path.split('/')
+  if (target === 'debug') return !isPure(path) || path === 'forwarder/forwarder.ts'
   if (target.startsWith('node:')) return folder !== 'packet'
   if (!target.startsWith('.')) {
     const places = packages[target] ?? []
     return places.some((place) => path === place || (place.endsWith('/') && path.startsWith(place)))
   }
   const to = resolve(path, target)
-  if (folder === '' || folderOf(to) === folder) return true
-  const [, ...below] = layers[folders.indexOf(folder)] ?? ['']
-  return below.includes(to) || below.includes(folderOf(to))
+  const common = to.startsWith(`${folder}/`) ? `${folder}/` : ''
+  return isDownward(common, path, to) && excluded[folder]?.test(to) !== true
 }
-
-test('each layer lists only lower layers', (t) => {
-  for (const [at, [folder, ...below]] of layers.entries())
-    for (const one of below)
-      t.true(folders.slice(0, at).includes(folderOf(one)), `${folder} imports ${one}`)
-})
 
 test('all imports follow the layering', (t) => {
   t.deepEqual(wrongImports(sources), [])
@@ -328,7 +153,7 @@ test('a layering violation is detected', (t) => {
   t.is(bad('forwarder/sync/sync.ts', '../forwarder.ts').length, 1)
   t.is(bad('forwarder/forwarder.ts', '../datapath/linux/rtnetlink.ts').length, 1)
   t.is(bad('driver/model/network/network.ts', '../../swarm/swarm.ts').length, 1)
-  t.is(bad('agent/run.ts', '../../cli/midonet/main.ts').length, 1)
+  t.is(bad('agent/run.ts', '../cli/midonet/main.ts').length, 1)
   t.is(bad('driver/plugin/server.ts', 'koffi').length, 1)
   t.is(bad('simulator/bridge/bridge.ts', '../../packet/address.ts').length, 0)
   t.is(bad('forwarder/forwarder.ts', './sync/sync.ts').length, 0)
@@ -408,7 +233,7 @@ const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] 
   [
     /\bwriteAtomic\(/,
     'a file whose failures are not reported: use StateFile or StateFolder',
-    (path) => /^(diagnostics|driver|policy)\//.test(path),
+    (path) => /^(container-restart|diagnostics|driver|neutron|policy|trace)\//.test(path),
   ],
   [
     /com\.docker\.compose|config\.v2\.json|hostconfig\.json|local-kv|\.rootDir\b|\/var\/lib\/docker/,
@@ -437,13 +262,15 @@ function isProgram(path: string): boolean {
 
 /** Returns true for the code that receives a scope. The store and single connections have their own timers. */
 function isMainThread(path: string): boolean {
-  return /^(agent|cluster|diagnostics|driver|gateway|policy)\//.test(path)
+  const features =
+    /^(api-proxy|bgp|cluster|container-restart|diagnostics|neutron|policy|trace|vtep)\//
+  return /^(agent|backup|core|driver|gateway)\//.test(path) || features.test(path)
 }
 
 /** Returns true for code that must be deterministic, and so receives time and randomness as arguments. */
 function isPure(path: string): boolean {
   return (
-    /^(packet|simulator|forwarder|driver\/neutron\/translate)\//.test(path) ||
+    /^(packet|simulator|forwarder|neutron\/translate)\//.test(path) ||
     path === 'topology/validate/validate.ts'
   )
 }
