@@ -124,15 +124,21 @@ export function describeLookup({ names, recent }: Naming, lookup: DeniedLookup):
   }
 }
 
-/**
- * Describes a connection that this host's datapath has forwarded. The host or another host may still deny it.
- * `laterLegs` are the places at which the host returns its packets to the datapath.
- */
+/** The description of a forwarded connection. */
+export interface RouteDescription {
+  readonly line: Description
+  /** The places at which the host returns its packets to the datapath. */
+  readonly laterLegs: readonly AtPort[]
+  /** The endpoints whose names the line has. */
+  readonly endpoints: Readonly<Record<'from' | 'to', string | undefined>>
+}
+
+/** Describes a connection that this host's datapath has forwarded. The host or another host may still deny it. */
 export async function describeRoute(
   naming: Naming,
   dependencies: TraceDependencies,
   route: ConnectionRoute,
-): Promise<{ readonly line: Description; readonly laterLegs: readonly AtPort[] }> {
+): Promise<RouteDescription> {
   const { reader, names, peers } = naming
   const { from: port, sent, trip } = route
   const paths = await followFurther(dependencies, route)
@@ -179,7 +185,11 @@ export async function describeRoute(
       packet: { ...leg.packet, ...leg.trip.received, protocol: leg.packet.protocol },
     },
   ])
-  return { line, laterLegs: places }
+  const endpoints = {
+    from: peers.endpointOf(from, to),
+    to: vip === undefined && line.to === named ? peers.endpointOf(to, from) : undefined,
+  }
+  return { line, endpoints, laterLegs: places }
 }
 
 /** Returns the port that a request has at a VIP for all ports. A request to a host has the published port instead. */

@@ -28,12 +28,18 @@ export class PeerNames {
   nameOf({ port, address }: End, other: End): string {
     const uplink = this.#reader.get('uplink', port)
     if (uplink !== undefined) return this.#isHost(uplink, address) ? 'host' : address || 'outside'
-    // A short-lived container may have left the store, while its name is still known.
-    const isEndpoint = this.#names.has(port) || this.#reader.get('endpoint', port) !== undefined
-    const endpoint = isEndpoint ? port : this.#find(address, other)?.id
+    const endpoint = this.endpointOf({ port, address }, other)
     if (endpoint !== undefined) return displayName(endpoint, this.#names)
     const vip = this.#vipFor(address, other)
     return vip?.name ?? (vip && this.#names.get(vip.id)) ?? (address || this.#portName(port))
+  }
+
+  /** Returns the id of the endpoint that gives a peer its name. */
+  endpointOf({ port, address }: End, other: End): string | undefined {
+    if (this.#reader.get('uplink', port) !== undefined) return undefined
+    // A short-lived container may have left the store, while its name is still known.
+    const isEndpoint = this.#names.has(port) || this.#reader.get('endpoint', port) !== undefined
+    return isEndpoint ? port : this.#find(address, other)?.id
   }
 
   /** Returns the VIP with an address on the router of the other peer. */

@@ -110,6 +110,30 @@ test('a line waits for the name of a container that is starting', async (t) => {
   t.like(await traffic.list({}), [{ from: 'job' }])
 })
 
+test('a known path gets the new name of a container', async (t) => {
+  const names = new Map([
+    ['p1', 'web'],
+    ['p2', 'db'],
+  ])
+  const traffic = await recordIn(scopeOf(t), folder(), { names })
+  const sent = { protocol: 6, src: '10.0.0.9', dst: '10.0.0.2', srcPort: 4000, dstPort: 80 }
+  const trip = { there: { typedSteps: [] }, receiver: 'p2' } as never
+  const report = (route?: { from: string; sent: typeof sent; trip: never }) => {
+    traffic.add({
+      gaps: [],
+      connections: [denial(1, { verdict: 'allowed', path: { id: 1, route } })],
+    })
+    return traffic.settled()
+  }
+  await report({ from: 'p1', sent, trip })
+  names.set('p2', 'renamed')
+  await report()
+  t.deepEqual(
+    (await traffic.list({})).map(({ to }) => to),
+    ['renamed'],
+  )
+})
+
 test('a file without cause codes, as release 472bb45 wrote it, is loaded', async (t) => {
   const stateDir = folder()
   const time = new Date().toISOString()

@@ -7,7 +7,7 @@ import type { Selected } from '../../api/inspect-view.ts'
 import type { Selector } from '../../driver/container/select.ts'
 import { limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
 import { isDoctorsFlow } from '../../names/doctor-names.ts'
-import type { Names } from '../../names/names.ts'
+import { displayName, type Names } from '../../names/names.ts'
 import type { RecentContainers } from '../../policy/recent.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
@@ -22,6 +22,7 @@ import {
   describeRoute,
   describeVerdict,
   type Naming,
+  type RouteDescription,
 } from '../describe.ts'
 import { PeerNames } from '../peer-name.ts'
 import { Gaps } from './gaps.ts'
@@ -58,8 +59,7 @@ export interface TrafficRecordDependencies {
   readonly onDenied: (flow: FlowLine, packets: number) => void
 }
 
-interface Known {
-  readonly line: Description
+interface Known extends Pick<RouteDescription, 'line' | 'endpoints'> {
   /** The `legOf` of the packets that the host returns to the datapath. */
   readonly laterLegs: readonly string[]
 }
@@ -193,11 +193,19 @@ export class TrafficRecord {
     { id, route }: NonNullable<Connection['path']>,
     naming: Naming,
   ): Promise<Known | undefined> {
-    if (route === undefined) return this.#known.get(id)
+    if (route === undefined) {
+      const known = this.#known.get(id)
+      return known && withCurrentNames(known, naming.names)
+    }
     this.#known.delete(id)
-    const { line, laterLegs } = await describeRoute(naming, this.#dependencies.trace, route)
+    const { line, endpoints, laterLegs } = await describeRoute(
+      naming,
+      this.#dependencies.trace,
+      route,
+    )
     const known = {
       line,
+      endpoints,
       laterLegs: laterLegs.map(({ port, packet }) =>
         legOf(port, packet.src, packet.dst, packet.dstPort),
       ),
@@ -219,6 +227,17 @@ export class TrafficRecord {
     if (flow.verdict === 'passed') this.#allowed.add(flow)
     else this.#dependencies.onDenied(this.#denied.add(flow), packets)
   }
+}
+
+/** A new name of a container does not change its paths, so the worker does not send them again. */
+function withCurrentNames(known: Known, names: Names): Known {
+  const nameOf = (end: 'from' | 'to') => {
+    const endpoint = known.endpoints[end]
+    return endpoint !== undefined && names.has(endpoint)
+      ? displayName(endpoint, names)
+      : known.line[end]
+  }
+  return { ...known, line: { ...known.line, from: nameOf('from'), to: nameOf('to') } }
 }
 
 /** Aggregates the denied server names beyond a container's quota, which could otherwise displace its other denials. */
