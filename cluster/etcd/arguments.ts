@@ -79,7 +79,9 @@ export function argumentsOf(plan: EtcdPlan, files: ClusterFiles, minor: number):
     '--auto-compaction-retention=5m',
     `--quota-backend-bytes=${limits.quotaBytes}`,
     // The default keeps 100,000 entries of the log in memory.
-    '--snapshot-count=10000',
+    // --force-new-cluster of older releases discards the last entries of a killed member's log, although its database
+    // has them. After a snapshot, new members copy the database instead of replaying that log, and so cannot diverge.
+    `--snapshot-count=${bootstrap?.keepsData === true ? 1 : 10_000}`,
     '--enable-grpc-gateway=false',
     '--logger=zap',
     '--log-level=warn',

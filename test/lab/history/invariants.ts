@@ -325,9 +325,9 @@ export class Invariants {
     })
   }
 
-  /** Judges a query that has left the host. A probe begins with the ID of its container. */
+  /** Judges a query that has left the host. A probe begins with its sender's ID, whereas a bare ID names a peer. */
   #checkQuery(name: string): void {
-    const sender = this.#world.containers.find(({ id }) => name.startsWith(id.slice(0, 12)))
+    const sender = this.#world.containers.find(({ id }) => name.startsWith(`${id.slice(0, 12)}.`))
     if (sender !== undefined && !this.#mayResolve(sender, name))
       this.violations.add(
         `safety: a query of ${sender.name} for *${name.slice(12)} has left the host`,

@@ -22,7 +22,7 @@ export const servers: Readonly<Record<string, readonly string[]>> = {
 const resolvers = [outsideAddress, '192.0.2.3']
 
 /** The settings of every agent. */
-export const agentSettings = timers({ dnsHold: hourMs })
+export const agentSettings = timers({ dnsHold: hourMs, corruptionCheck: 10_000 })
 
 /** Docker waits 15 seconds for a missing agent, for one container after the other. */
 const dockerStartMs = 300_000

@@ -1,5 +1,5 @@
 /** The etcd members of a cluster with three voters: restarts in turn, and the replacement of damaged data. */
-import { readdirSync } from 'node:fs'
+import { readdirSync, readFileSync } from 'node:fs'
 import test from 'ava'
 import type { EtcdClient } from '../../../topology/store/etcd/client.ts'
 import { must, mustType, obey } from '../../lab/cluster/commands.ts'
@@ -35,6 +35,28 @@ async function writeUntilLogSnapshot(host: Engine, client: EtcdClient): Promise<
   for (let round = 0; round < 120 && !hasSnapshot(); round++)
     await Promise.all(Array.from({ length: 100 }, () => canWrite(client)))
 }
+
+// The etcd of Debian 12 discards the log's last entry in a recovery, although its database has that change.
+test.serial('after a recovery from a power cut, all voters have the last change', async (t) => {
+  const at = await startVoters(t, 3)
+  const value = 'the last change'
+  const isWritten = () =>
+    readFileSync(outer(at(1), `${dataOf(at(1))}/member/snap/db`)).includes(value)
+  for (const number of [1, 2, 3]) await eventually(t, () => problemsOf(at(number)), {})
+  await connectAs(t, at(1), 1).txn([], [{ put: '/text', value }])
+  await waitFor('the change on disk', isWritten, true)
+  await Promise.all([1, 2, 3].map((number) => killServices(at(number))))
+  await at(1).startAgent()
+  await must(at(1), 'cluster', 'recover')
+  for (const number of [2, 3]) await at(number).startAgent()
+  await settle(at(1), 3, 3)
+  for (const number of [1, 2, 3])
+    t.is(
+      (await connectAs(t, at(1), number).range({ key: '/text' })).entries[0]?.value,
+      value,
+      `h${number}`,
+    )
+})
 
 test.serial('the voters restart in turn, and only while the others have a quorum', async (t) => {
   const at = await startVoters(t, 4, { etcd: bundledEtcd() })
