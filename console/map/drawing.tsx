@@ -6,7 +6,7 @@ import { box, fittingNotes, type Rectangle, titleOf } from './shapes.ts'
 
 const tones = ['good', 'warning', 'bad']
 
-/** Renders the frames, the edges above them, and the boxes on top. */
+/** Renders the graph. The edges are on top, because an added one that passed behind a box would seem to start there. */
 export function Drawing({
   graph: { nodes, edges },
   layout,
@@ -43,18 +43,6 @@ export function Drawing({
         ({ id, kind }) =>
           kind === 'frame' && <rect key={id} class="area" rx={10} {...layout.boxes.get(id)} />,
       )}
-      {edges
-        .toSorted((a, b) => tones.indexOf(a.tone ?? '') - tones.indexOf(b.tone ?? ''))
-        .map((edge) => (
-          <path
-            key={edgeId(edge)}
-            class={`${edge.tone ?? ''} ${own.includes(edge) ? '' : 'faded'}`}
-            d={layout.paths.get(edgeId(edge))}
-            marker-end={edge.tone && `url(#arrow-${edge.tone})`}
-          >
-            <title>{edge.title}</title>
-          </path>
-        ))}
       {nodes.map((node) => {
         const place = layout.boxes.get(node.id)
         const isFaded = selected !== undefined && !near.has(node.id) && node.kind !== 'frame'
@@ -68,6 +56,18 @@ export function Drawing({
           </g>
         )
       })}
+      {edges
+        .toSorted((a, b) => tones.indexOf(a.tone ?? '') - tones.indexOf(b.tone ?? ''))
+        .map((edge) => (
+          <path
+            key={edgeId(edge)}
+            class={`${edge.tone ?? ''} ${own.includes(edge) ? '' : 'faded'}`}
+            d={layout.paths.get(edgeId(edge))}
+            marker-end={edge.tone && `url(#arrow-${edge.tone})`}
+          >
+            <title>{edge.title}</title>
+          </path>
+        ))}
     </>
   )
 }
