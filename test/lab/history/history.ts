@@ -49,12 +49,13 @@ const eventsPerHistory = 20
 
 /** In a cluster, about half of the events are those that a single host lacks. */
 function weightOf(name: EventName, isCluster: boolean): number {
+  // A run has few events, and each should cover these.
+  if (isCluster && ['failover', 'removed-host-returns', 'pool-in-outage'].includes(name)) return 50
   if (!(name in clusterEvents)) {
     const weight = weights[name as HostEventName] ?? 4
     return isCluster ? Math.min(weight, 6) : weight
   }
-  if (!isCluster) return 0
-  return name === 'failover' || name === 'removed-host-returns' ? 40 : 16
+  return isCluster ? 16 : 0
 }
 
 /** A release can neither be upgraded to this version nor store lists, so it has only one first event. */
