@@ -158,7 +158,8 @@ export async function describeRoute(
   const { receiver } = laterLegs.at(-1)?.trip ?? trip
   const end = legs.findLast((leg) => leg.kind === 'host')?.trace.outcome.kind
   const to = { port: reader.get('uplink', receiver) ? '' : (receiver ?? ''), address: dst }
-  const named = vip === undefined ? peers.nameOf(to, from) : (vip.name ?? vip.address)
+  const named =
+    vip === undefined ? peers.nameOf(to, from) : (vip.name ?? names.get(vip.id) ?? vip.address)
   const entries = allowingEntries(reader, [trip, ...laterLegs.map((leg) => leg.trip)])
   const allowing = entries.length > 0 && {
     allowedBy: entriesText(entries),

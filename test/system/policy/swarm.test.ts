@@ -82,7 +82,8 @@ test.serial('services are peers by name, through their VIPs and their tasks', as
   const notes = async () => String((await near.status()).notes)
   await eventually(t, notes, /service app: .* does not apply to Swarm's network ingress.*mode=host/)
   t.deepEqual((await near.status()).problems, [])
-  t.regex((await near.midonet('flows', '--denied', 'other')).stdout, / db +tcp 80/)
+  // An egress list denies before the balancer has chosen a task.
+  t.regex((await near.midonet('flows', '--denied', 'app')).stdout, / other +tcp 80/)
 
   const connect = (name: string) => inTask(near, 'app', 'nc', '-w', '2', name, '443', '-e', 'true')
   t.not((await connect('44.1.0.1')).code, 0)
