@@ -11,12 +11,15 @@ test.serial(
     t.teardown(() => world.close())
     t.like(
       await world.sh(
-        'midonet run --allow packages.example.com:80 -- --name first busybox wget -qO- http://packages.example.com/',
+        '/var/lib/midonet/midonet run --allow packages.example.com:80 -- --name first busybox wget -qO- http://packages.example.com/',
       ),
       { code: 0, stdout: 'outside\n', stderr: 'allowed  packages.example.com:80  1 connection\n' },
     )
-    const refused = await world.sh('midonet run -- -v /run/midonet:/m busybox true')
+    const refused = await world.sh(
+      '/var/lib/midonet/midonet run -- -v /run/midonet:/m busybox true',
+    )
     t.regex(refused.stderr, /exposes \/run\/midonet,/)
+    // A user other than root cannot read the plugin's files, and runs the command of the npm package.
     const { pid } = await world.launch("-- busybox sh -c 'echo ready; sleep 600'")
     await world.must(`kill -KILL ${pid}`)
     await eventually(t, () => world.leftovers(), [])

@@ -54,7 +54,6 @@ export class SandboxWorld {
     if (plugin !== undefined) await startPlugin(engine, plugin, 'MIDONET_DNS_SERVERS=127.0.0.53')
     await world.upstream.listen('127.0.0.53', 53, hostNamespaceOf(world.engine))
     await world.install()
-    if (plugin !== undefined) await world.must('ln -sf /var/lib/midonet/midonet /run/bin/midonet')
     await world.must(`docker tag ${image} busybox; ip -n outside address add 44.1.0.0/16 dev lo`)
     await world.must(`openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=mock \\
       -keyout /run/key -out /run/cert`)
