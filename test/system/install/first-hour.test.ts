@@ -2,6 +2,7 @@
 import test from 'ava'
 import { BareMachine } from '../../lab/bare-machine.ts'
 import { cloneTree } from '../../lab/clone.ts'
+import { MockUpstream } from '../../lab/dns-upstream.ts'
 import { commandsOf } from '../../lab/manual.ts'
 import { followTutorial } from '../../lab/tutorial.ts'
 
@@ -13,8 +14,8 @@ const internet = `docker tag "$(docker inspect -f '{{.Config.Image}}' midonet-re
 ip netns add far; ip link add near type veth peer name eth0 netns far
 ip address add 44.1.0.2/24 dev near; ip link set near up; ip route replace default via 44.1.0.1
 ip -n far address add 44.1.0.1/24 dev eth0; ip -n far link set eth0 up
-mkdir /run/far; cd /run/far; echo far >index.html; echo example.com 44.1.0.1 >zone
-nsenter --net=/run/netns/far sh -c 'busybox httpd -h /run/far; busybox dnsd -c zone >/dev/null 2>&1 &'
+mkdir /run/far; cd /run/far; echo far >index.html
+nsenter --net=/run/netns/far busybox httpd -h /run/far
 echo nameserver 44.1.0.1 >/etc/resolv.conf`
 
 for (const suite of ['trixie', 'bookworm'] as const)
@@ -28,6 +29,9 @@ for (const suite of ['trixie', 'bookworm'] as const)
     t.notRegex(await machine.sh(installation), /\(failed\)/)
     await machine.goOffline()
     t.is(await machine.sh(internet), '')
+    const upstream = new MockUpstream({ 'example.com': ['44.1.0.1'] })
+    t.teardown(() => upstream.close())
+    await upstream.listen('44.1.0.1', 53, `/proc/${machine.pid}/root/run/netns/far`)
     await followTutorial(t, (script) => machine.sh(script))
     t.regex(await machine.sh('midonet status'), /no problems/)
   })
