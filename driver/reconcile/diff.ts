@@ -121,6 +121,7 @@ function findPools(snapshot: Snapshot, docker: readonly DockerNetwork[]): Findin
   }
   const attached = new Set(endpointsHere(snapshot).flatMap(({ cni }) => cni?.addresses ?? []))
   const mayBeUsed = attachedAddresses(snapshot)
+  const departed = departedAddresses(snapshot)
   const cni = snapshot.store.list('network').flatMap((network) => network.cni ?? [])
   return snapshot.store.list('pool').flatMap((pool): Finding[] => {
     const isOfCni = cni.some(({ pools }) => pools.includes(pool.id))
@@ -131,7 +132,7 @@ function findPools(snapshot: Snapshot, docker: readonly DockerNetwork[]): Findin
     if (users.length === 0 && snapshot.swarm === 'own' && isOfSwarm(pool)) return []
     if (users.length === 0 && isUsedByOtherHost(snapshot, pool.subnet, allocated)) return []
     if (users.length === 0) {
-      const inUse = allocated.some(({ gateway }) => !gateway)
+      const inUse = allocated.some(({ gateway, address }) => !gateway && !departed.has(address))
       const what = `pool ${pool.subnet}: no Docker network uses it`
       return [{ kind: 'pool', id: pool.id, what, ...(inUse && { inUse }) }]
     }
@@ -153,6 +154,24 @@ function findPools(snapshot: Snapshot, docker: readonly DockerNetwork[]): Findin
         ...(mayBeUsed(users, address) && { inUse: true }),
       }))
   })
+}
+
+/**
+ * Returns the addresses whose links show that their containers are gone. Their pool then goes with its network, and
+ * does not block its subnet for minutes.
+ */
+function departedAddresses(snapshot: Snapshot): ReadonlySet<string> {
+  const attached = new Set<string | undefined>(
+    snapshot.links.filter(isAttached).map(({ name }) => name),
+  )
+  const addressesOf = (isPresent: boolean) =>
+    endpointsHere(snapshot)
+      .filter((endpoint) => attached.has(endpoint.interface) === isPresent)
+      .flatMap(({ address, address6 }) =>
+        [address, address6].flatMap((cidr) => cidr?.split('/')[0] ?? []),
+      )
+  const present = new Set(addressesOf(true))
+  return new Set(addressesOf(false).filter((address) => !present.has(address)))
 }
 
 /** Returns whether a pool is in the address space of Swarm networks. */

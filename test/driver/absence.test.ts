@@ -104,6 +104,22 @@ test('nothing is deleted without confirmation if Docker lacks most objects', asy
   t.deepEqual(contents(store), [`bridge/${dockerId(5)}`, `network/${dockerId(5)}`])
 })
 
+test('a pool goes with its network if the links show that its containers are gone', async (t) => {
+  for (const attached of [false, true]) {
+    const other = { ...dockerNetwork(dockerId(9), '10.9.0.0/24'), driver: 'bridge' }
+    const { store, twice } = await startReconciler(t, [other], { attached })
+    await store.transact((draft) => {
+      draft.put('pool', { id: 'p', space: 's', subnet: '10.1.0.0/24', references: 1 })
+      draft.put('address', { id: 'p_10.1.0.2', pool: 'p', address: '10.1.0.2', gateway: false })
+    })
+    await twice()
+    t.deepEqual(
+      [store.list('network').length, store.list('pool').length],
+      attached ? [1, 1] : [0, 0],
+    )
+  }
+})
+
 test('a pool with allocated addresses gets a grace period', async (t) => {
   const { store, twice, later, problems } = await startReconciler(t, [alive])
   await store.transact((draft) => {
