@@ -133,6 +133,8 @@ const silent: ReadonlySet<Reason> = new Set([
   'ct-invalid',
   'icmp-ignored',
   'router-reset',
+  // The packet may be a reply, and the next one gets the verdict of the new topology.
+  'balancer-changed',
 ])
 
 /** The recently denied connections and the flows that count them. */
