@@ -27,10 +27,11 @@ test('each interface name has an exclusion, and each exclusion is used', (t) => 
 test('the interface names of every file that creates an interface are known', (t) => {
   const creation =
     /(?<!function )(\.createVeth|openTap|ensureTunnelDevice)\(|'link', 'add'|`create datapath/
-  const files = ['bgp', 'core', 'datapath', 'driver', 'forwarder', 'gateway', 'neutron'].flatMap((folder) =>
-    readdirSync(join(project, folder), { recursive: true, encoding: 'utf8' })
-      .filter((name) => name.endsWith('.ts'))
-      .map((name) => join(folder, name)),
+  const files = ['bgp', 'core', 'datapath', 'driver', 'forwarder', 'gateway', 'neutron'].flatMap(
+    (folder) =>
+      readdirSync(join(project, folder), { recursive: true, encoding: 'utf8' })
+        .filter((name) => name.endsWith('.ts'))
+        .map((name) => join(folder, name)),
   )
   t.deepEqual(
     files.filter((path) => creation.test(readProjectFile(path))).sort(),

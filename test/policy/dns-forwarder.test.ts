@@ -121,7 +121,8 @@ test('the forwarder is needed until dockerd and its containers have lost the set
 test('the servers of one run of dockerd stay in force through edits and restarts of the agent', (t) => {
   const file = join(directoryOf(t), 'dns-forwarder')
   const edited = { servers: ['169.254.0.53'], search: [], isInForce: false, instance: '1' }
-  const follow = (changes: object) => new ForwarderDemand(scopeOf(t), file).follow({ ...edited, ...changes })
+  const follow = (changes: object) =>
+    new ForwarderDemand(scopeOf(t), file).follow({ ...edited, ...changes })
   t.false(follow({}))
   t.true(follow({ instance: '2', isInForce: true }))
   t.true(follow({ instance: '2' }))
