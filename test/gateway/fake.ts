@@ -213,7 +213,9 @@ export class FakeHost {
       return { code: 1, stdout: '', stderr: 'Error: No such file or directory' }
     if (args.includes('docker-bridges')) {
       const elements = this.dockerBridges.map((name) => `"${name}" : jump in__${name}`)
-      return { code: elements.length === 0 ? 1 : 0, stdout: elements.join(',\n'), stderr: '' }
+      if (elements.length === 0)
+        return { code: 1, stdout: '', stderr: 'Error: No such file or directory' }
+      return { code: 0, stdout: elements.join(',\n'), stderr: '' }
     }
     if (this.table === '')
       return { code: 1, stdout: '', stderr: 'Error: No such file or directory' }
