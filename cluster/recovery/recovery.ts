@@ -3,6 +3,8 @@
 import type { ClusterRequest } from '../../api/cluster.ts'
 import { writeSecretFile } from '../../files/file.ts'
 import { formatProblem } from '../../problems/index.ts'
+import { retry } from '../../runtime/wait.ts'
+import { StoreError } from '../../topology/error.ts'
 import { ledgerFormat } from '../../topology/host-format.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -31,6 +33,9 @@ import type { HostRecord } from '../registry.ts'
 import { voterAddresses } from '../roster.ts'
 import { type Content, createGeneration } from './generation.ts'
 import { confirmLostQuorum, ownData, requireNoRefusal, type Standing } from './standing.ts'
+
+/** A rotation usually follows a removal, after which the voters restart their etcd. */
+const etcdRestart = { everyMs: 500, withinMs: 20_000 } as const
 
 /** Restores a backup, on a member or on a single host. @throws ApiError; StoreError */
 export async function restore(
@@ -144,8 +149,20 @@ export async function rotate(member: Member, store: Store, report: Report): Prom
     refuse(
       `only a voter can do this; run the command on ${voterAddresses(membership.roster).join(' or ')}`,
     )
+  const isTransient = (error: unknown) => error instanceof StoreError
+  const names = await retry(host, etcdRestart, isTransient, () => revokeUnlisted(member, store))
+  report(`these hosts get a new certificate: ${names.toSorted().join(', ')}`)
+  await replaceGeneration(member, { authority: undefined, data })
+  report(
+    'created a new certificate authority; the other hosts follow by themselves, and all tokens have ended',
+  )
+}
+
+/** Revokes the certificates of removed hosts, and returns the names of the others. It can be repeated. */
+async function revokeUnlisted(member: Member, store: Store): Promise<readonly string[]> {
+  const { host } = member
   await store.check(() => {})
-  const names = await amendRoster(member, (draft) => {
+  return amendRoster(member, (draft) => {
     requireLedger(draft, 'a rotation')
     // Only the hosts that `midonet host list` shows keep their access.
     const nameOf = (id: string) =>
@@ -161,11 +178,6 @@ export async function rotate(member: Member, store: Store, report: Report): Prom
     for (const { serial } of leaving) draft.revoke(serial)
     return draft.ledger.hosts.flatMap(({ id }) => nameOf(id) ?? [])
   })
-  report(`these hosts get a new certificate: ${names.toSorted().join(', ')}`)
-  await replaceGeneration(member, { authority: undefined, data })
-  report(
-    'created a new certificate authority; the other hosts follow by themselves, and all tokens have ended',
-  )
 }
 
 /** Every host has the whole topology. The other hosts write their records again when they follow. */

@@ -36,6 +36,13 @@ async function writeUntilLogSnapshot(host: Engine, client: EtcdClient): Promise<
     await Promise.all(Array.from({ length: 100 }, () => canWrite(client)))
 }
 
+test.serial('a rotation waits for a restart of etcd', async (t) => {
+  const host = (await startVoters(t, 1))(1)
+  await mustType(host, `kill -KILL ${await etcdPid(host)}`)
+  await must(host, 'cluster', 'rotate')
+  t.deepEqual(await settle(host, 1, 1), ['h1'])
+})
+
 // The etcd of Debian 12 discards the log's last entry in a recovery, although its database has that change.
 test.serial('after a recovery from a power cut, all voters have the last change', async (t) => {
   const at = await startVoters(t, 3)
