@@ -12,7 +12,8 @@ export function withAdditions(layout: Layout, { nodes, edges }: GraphData): Layo
   for (const node of nodes)
     if (!boxes.has(node.id)) boxes.set(node.id, findRoom(layout, [...boxes.values()], sizeOf(node)))
   for (const edge of edges) {
-    const [from, to] = [boxes.get(edge.from), boxes.get(edge.to)]
+    const from = boxes.get(edge.from)
+    const to = boxes.get(edge.to)
     if (from && to && !paths.has(edgeId(edge))) paths.set(edgeId(edge), curveBetween(from, to))
   }
   return { ...layout, boxes, paths }
@@ -40,7 +41,8 @@ function findRoom(area: Size, taken: readonly Rectangle[], size: Size): Rectangl
 }
 
 function curveBetween(from: Rectangle, to: Rectangle): string {
-  const [startY, endY] = [from, to].map(({ y, height }) => y + height - 7)
+  const startY = from.y + from.height - 7
+  const endY = to.y + to.height - 7
   const isForward = to.x >= from.x + from.width
   const leavesRight = to.x + to.width > from.x
   const startX = leavesRight ? from.x + from.width : from.x

@@ -49,7 +49,8 @@ export function useCamera({ stamp, content, window, covered, focus }: Scene) {
         : start + length > room
           ? Math.max(-start, room - limits.margin - start - length)
           : 0
-    const [dx, dy] = [shift(x, width, visible.width), shift(y, height, visible.height)]
+    const dx = shift(x, width, visible.width)
+    const dy = shift(y, height, visible.height)
     if (dx !== 0 || dy !== 0) pan(dx, dy)
   }
   useLayoutEffect(() => setMoved(undefined), [stamp, covered])

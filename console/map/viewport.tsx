@@ -51,7 +51,8 @@ export function Viewport({ name, arrange, children, ...scene }: ViewportProps) {
       dragged.current = 0
     },
     onPointerMove(event: PointerEvent) {
-      const [from, to] = [pointers.get(event.pointerId), pointOf(event)]
+      const from = pointers.get(event.pointerId)
+      const to = pointOf(event)
       if (from === undefined) return
       const other = [...pointers.values()].find((point) => point !== from)
       const distance = (a: Point, b: Point) => Math.hypot(a.x - b.x, a.y - b.y)

@@ -121,7 +121,8 @@ export function lookUp(inventory: ClusterInventory, request: InspectRequest) {
       found: { ...first, value: { ...first.value, name, router: undefined, pools } },
       notes: [],
     }
-  const [found] = [matches, containers, local].find(({ length }) => length === 1) ?? []
+  const unambiguous = [matches, containers, local].find(({ length }) => length === 1)
+  const found = unambiguous?.[0]
   const choice = (candidate: Candidate) =>
     `${describe(candidate)}: midonet inspect ${argumentsFor(candidate, name, matches)}`
   const list = (all: readonly Candidate[]) => [
