@@ -34,6 +34,7 @@ import { ref } from '../explain/step.ts'
 import { noNumber } from '../state/address-book.ts'
 import { keyKinds, StateEntry, type StateKey, zoneOf } from '../state/entry.ts'
 import type { Zone } from '../state/zones.ts'
+import { nowhere } from '../table/route-choice.ts'
 import { fullTag, stickTag, type Tag } from '../table/tag.ts'
 import { isSpent, longerSpent } from '../walk/closed-tuples.ts'
 import type { Balance } from '../walk/frame.ts'
@@ -231,8 +232,6 @@ export function returnPorts(todo: Balance | undefined): readonly string[] {
   const share = todo?.kind === 'back' ? todo.entry.share : undefined
   return share === undefined ? nowhere : [share.ingress, share.egress]
 }
-
-const nowhere: readonly string[] = []
 
 /** Finishes balancing once the egress port is known. Returns false if the packet is dropped. */
 export function leaveBalanced(

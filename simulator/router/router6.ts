@@ -26,7 +26,7 @@ import {
 } from '../../packet/key-fields.ts'
 import { tcpRst } from '../../packet/tcp.ts'
 import { vipAddressOf } from '../balancer/addresses.ts'
-import { type BalanceOutcome, balance } from '../balancer/balancer.ts'
+import { type BalanceOutcome, balance, returnPorts } from '../balancer/balancer.ts'
 import { balanceInDatapath } from '../balancer/balancer-ct.ts'
 import { asAdmitted } from '../balancer/balancer-policy.ts'
 import { passToMember } from '../balancer/member-host.ts'
@@ -119,7 +119,7 @@ function routeIpv6(sim: Simulation, ingress: VirtualRouterPort): VirtualRouterPo
     if (hasAddress6(ingress, addressAt(sim.work, ipDstWord))) return simulateLocal(sim, ingress)
     return sim.drop('link-local-destination')
   }
-  const route = router.routes6.lookup(sim.work, sim)
+  const route = router.routes6.lookup(sim.work, sim, returnPorts(sim.context.frame.balance))
   if (route === undefined) return error(sim, ingress, icmp.unreachable, icmp.noRoute, 'no-route')
   if (route.action === 'blackhole' || route.action === 'reject') sim.deniedBy = route
   switch (route.action) {

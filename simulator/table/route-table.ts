@@ -13,15 +13,9 @@
  */
 import { formatCidr, prefixMask } from '../../packet/address.ts'
 import type { GuardBuilder } from './guard.ts'
+import { byWeight, chooseRoute, type Exit, isRemote, nowhere } from './route-choice.ts'
 import { excludeLongerRoutes } from './route-guard.ts'
 import { routeTag, type Tag } from './tag.ts'
-
-/** The properties of an egress port that the table needs. */
-export interface Exit {
-  readonly id: string
-  /** Set for a port on another host. */
-  readonly remote: object | undefined
-}
 
 /** A compiled IPv4 route. */
 export interface RouteEntry<P extends Exit> {
@@ -89,7 +83,12 @@ export class RouteTable<P extends Exit> {
     for (; node !== undefined; node = node.parent) {
       if (node.routes.length === 0) continue
       observer.tag(node.tag)
-      const route = choose(node.routes, src, observer, via)
+      const route = chooseRoute(
+        node.routes,
+        (route) => matchesSource(route, src, observer),
+        observer,
+        via,
+      )
       if (route !== undefined) return route
     }
     observer.tag(this.#noneTag)
@@ -209,51 +208,6 @@ export class RouteTable<P extends Exit> {
   }
 }
 
-const nowhere: readonly string[] = []
-
-function choose<P extends Exit>(
-  routes: readonly RouteEntry<P>[],
-  src: number,
-  observer: RouteObserver,
-  via: readonly string[],
-): RouteEntry<P> | undefined {
-  const asked = via.length === 0 ? undefined : chooseVia(routes, src, observer, via)
-  if (asked !== undefined) return asked
-  let first: RouteEntry<P> | undefined
-  let equal = 0
-  for (const route of routes) {
-    if (first !== undefined && !isEqual(route, first)) break
-    if (!matchesSource(route, src, observer)) continue
-    first ??= route
-    equal++
-  }
-  if (equal < 2) return first
-  let left = observer.hash() % equal
-  for (const route of routes) {
-    if (!matchesSource(route, src, observer)) continue
-    if (left === 0) return route
-    left--
-  }
-  return first
-}
-
-/** Returns a route of the lowest weight, local or remote, that leaves through a port in `via`. */
-function chooseVia<P extends Exit>(
-  routes: readonly RouteEntry<P>[],
-  src: number,
-  observer: RouteObserver,
-  via: readonly string[],
-): RouteEntry<P> | undefined {
-  let first: RouteEntry<P> | undefined
-  for (const route of routes) {
-    if (first !== undefined && route.weight !== first.weight) return undefined
-    if (!matchesSource(route, src, observer)) continue
-    first ??= route
-    if (route.port !== undefined && via.includes(route.port.id)) return route
-  }
-  return undefined
-}
-
 function matchesSource<P extends Exit>(
   route: RouteEntry<P>,
   src: number,
@@ -279,23 +233,4 @@ function attach<P extends Exit>(parent: Node<P>, child: Node<P>): Node<P> {
   else parent.zero = child
   child.parent = parent
   return child
-}
-
-function byWeight<P extends Exit>(a: RouteEntry<P>, b: RouteEntry<P>): number {
-  return a.weight - b.weight || Number(isRemote(a)) - Number(isRemote(b)) || (a.id < b.id ? -1 : 1)
-}
-
-/** Returns whether two routes rank equally. At equal weight, local routes rank before remote ones. */
-export function isEqual(a: Ranked, b: Ranked): boolean {
-  return a.weight === b.weight && isRemote(a) === isRemote(b)
-}
-
-interface Ranked {
-  readonly weight: number
-  readonly port: Exit | undefined
-}
-
-/** Returns whether a route leaves through another host. */
-export function isRemote({ port }: Ranked): boolean {
-  return port?.remote !== undefined
 }

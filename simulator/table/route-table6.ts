@@ -7,8 +7,8 @@ import { commonBits, formatWords6, maskPrefix6, type Words6 } from '../../packet
 import type { FlowKey } from '../../packet/flow-key.ts'
 import { ipDstWord, ipSrcWord } from '../../packet/key-fields.ts'
 import type { GuardBuilder } from './guard.ts'
+import { byWeight, chooseRoute, type Exit, isRemote, nowhere } from './route-choice.ts'
 import { excludeLongerRoutes } from './route-guard.ts'
-import { type Exit, isEqual, isRemote } from './route-table.ts'
 import { routeTag, type Tag } from './tag.ts'
 
 /** A compiled IPv6 route. */
@@ -67,13 +67,22 @@ export class RouteTable6<P extends Exit> {
     return this.#size
   }
 
-  /** Returns the route for a packet, if any. */
-  lookup(key: FlowKey, observer: RouteObserver6): RouteEntry6<P> | undefined {
+  /** The IPv6 equivalent of `RouteTable.lookup`. */
+  lookup(
+    key: FlowKey,
+    observer: RouteObserver6,
+    via: readonly string[] = nowhere,
+  ): RouteEntry6<P> | undefined {
     let node: Node<P> | undefined = this.#descend(key, observer)
     for (; node !== undefined; node = node.parent) {
       if (node.routes.length === 0) continue
       observer.tag(node.tag)
-      const route = choose(node.routes, key, observer)
+      const route = chooseRoute(
+        node.routes,
+        (route) => matchesSource(route, key, observer),
+        observer,
+        via,
+      )
       if (route !== undefined) return route
     }
     observer.tag(this.#noneTag)
@@ -181,29 +190,6 @@ function prune<P extends Exit>(start: Node<P>): void {
   }
 }
 
-function choose<P extends Exit>(
-  routes: readonly RouteEntry6<P>[],
-  key: FlowKey,
-  observer: RouteObserver6,
-): RouteEntry6<P> | undefined {
-  let first: RouteEntry6<P> | undefined
-  let equal = 0
-  for (const route of routes) {
-    if (first !== undefined && !isEqual(route, first)) break
-    if (!matchesSource(route, key, observer)) continue
-    first ??= route
-    equal++
-  }
-  if (equal < 2) return first
-  let left = observer.hash() % equal
-  for (const route of routes) {
-    if (!matchesSource(route, key, observer)) continue
-    if (left === 0) return route
-    left--
-  }
-  return first
-}
-
 function matchesSource<P extends Exit>(
   route: RouteEntry6<P>,
   key: FlowKey,
@@ -233,8 +219,4 @@ function attach<P extends Exit>(parent: Node<P>, child: Node<P>): Node<P> {
 
 function bitAt(words: Words6, at: number): boolean {
   return (((words[at >>> 5] ?? 0) >>> (31 - (at & 31))) & 1) === 1
-}
-
-function byWeight<P extends Exit>(a: RouteEntry6<P>, b: RouteEntry6<P>): number {
-  return a.weight - b.weight || Number(isRemote(a)) - Number(isRemote(b)) || (a.id < b.id ? -1 : 1)
 }

@@ -124,10 +124,7 @@ for (const family of [4, 6] as const) {
       'a host is rolled back': () => cluster.announce(8, 'h3'),
     }
     for (const [at, [name, event]] of Object.entries(events).entries()) {
-      // Flow state returns a reply to the uplink of another host only for IPv4.
-      all.push(
-        ...openAll(cluster, 40_000 + 10 * at, true, clients.slice(0, family === 4 ? undefined : 3)),
-      )
+      all.push(...openAll(cluster, 40_000 + 10 * at))
       event()
       cluster.run(100)
       assertIntact(t, cluster, all, name)
