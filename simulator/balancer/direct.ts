@@ -4,11 +4,12 @@
  * another source port, as in netfilter.
  *
  * The datapath tracks direct connections too (member-host.ts), and translates the later connection. Flow state
- * has an entry only for a direct connection whose port a balanced one already uses.
+ * does so only for a member with balanced connections. It needs no entry for a UDP stream that has kept its port,
+ * because the next datagram can get another.
  *
  * Unlike a balanced connection, a direct one passes the router's chains.
  */
-import { etherTypeIpv6 } from '../../packet/extract.ts'
+import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
 import { fragLater, fragNone } from '../../packet/flow-key.ts'
 import { etherType, ipFrag, ipProto, tpDst } from '../../packet/key-fields.ts'
 import { seeDstPortRange } from '../chain/port-range.ts'
@@ -81,6 +82,7 @@ function passInFlowState(
     return leaveBalanced(sim, { kind: 'known', entry: key.entry, found: 'plain' }, ingress, egress)
   }
   const holder = context.watch(sim, keyKinds.reverseBalance, dst, src, swapPorts(ports))
-  if (holder === undefined || !mayOpen(sim)) return true
+  const reservesPort = context.protocol === protoTcp && !zone.state.isFull
+  if ((holder === undefined && !reservesPort) || !mayOpen(sim)) return true
   return leaveBalanced(sim, { kind: 'new', member, stale: undefined }, ingress, egress)
 }

@@ -8,7 +8,7 @@
  */
 
 import { addressOf6 } from '../../packet/address6.ts'
-import { etherTypeIpv6, protoIcmp, protoIcmpv6 } from '../../packet/extract.ts'
+import { etherTypeIpv6, protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
 import { word } from '../../packet/flow-key.ts'
 import {
   etherType,
@@ -148,6 +148,7 @@ function translateForward(
   } else {
     const { src, ports } = key.entry.backward
     changeDst(sim, found, src, ports & 0xffff)
+    if (hasOtherSourcePort(key.entry)) changeSrc(sim, found, key.entry.backward.dst, ports >>> 16)
     context.frame.dstRewritten = true
     // ICMP errors must quote the translated packet, because the reverse rules look up its connection by that.
     context.frame.dstBefore = undefined
@@ -165,9 +166,14 @@ function translateBack(sim: Simulation, kind: 'reverseSnat' | 'reverseDnat'): Na
   if (key === undefined) return 'skip'
   context.use(sim, key, found)
   const { src, dst, ports } = key.entry.forward
-  if (kind === 'reverseSnat') changeDst(sim, found, src, ports & 0xffff)
-  else changeSrc(sim, found, dst, ports >>> 16)
+  if (kind === 'reverseDnat') changeSrc(sim, found, dst, ports >>> 16)
+  if (kind === 'reverseSnat' || hasOtherSourcePort(key.entry))
+    changeDst(sim, found, src, ports & 0xffff)
   return 'done'
+}
+
+function hasOtherSourcePort({ protocol, forward, backward }: StateEntry): boolean {
+  return !isIcmpProtocol(protocol) && backward.ports >>> 16 !== (forward.ports & 0xffff)
 }
 
 /** Rewrites the source. For an ICMP error, also rewrites the quoted destination. */
@@ -249,6 +255,7 @@ function allocate(
     const { src, dst, ports } = closed.backward
     back = { kind: backOf(kind), src, dst, ports }
   }
+  if (kind === 'dnat') back ??= searchSourcePort(sim, search)
   if (back === undefined) {
     sim.tag(fullTag(zoneOf(zone.number, isIpv6)))
     return sim.drop('nat-ports-exhausted')
@@ -270,6 +277,25 @@ interface Search {
   readonly hash: number
   /** The closed connection whose tuple is reused if no other is free. */
   closed: StateEntry | undefined
+  /** The first reply tuple that another connection has. */
+  taken?: Side
+}
+
+/** A client may use one source port for two rules with one target. As in netfilter, the later connection gets another. */
+function searchSourcePort(sim: Simulation, { taken, hash }: Search): Side | undefined {
+  if (taken === undefined || !hasPorts(sim.context.protocol)) return undefined
+  const [first, count] =
+    taken.ports >>> 16 < lowPorts ? [1, lowPorts - 1] : [lowPorts, 0x1_0000 - lowPorts]
+  for (let at = 0; at < Math.min(count, limits.probes); at++) {
+    const ports = (taken.ports & 0xffff) | ((first + ((hash + at) % count)) << 16)
+    if (sim.context.lookup(sim, taken.kind, taken.src, taken.dst, ports) === undefined)
+      return { ...taken, ports }
+  }
+  return undefined
+}
+
+function hasPorts(protocol: number): boolean {
+  return protocol === protoTcp || protocol === protoUdp
 }
 
 function backOf(kind: 'snat' | 'dnat'): KeyKind {
@@ -312,7 +338,9 @@ function searchTarget(
         : first + ((offset + jump + at) % count)
       const back = portsBack(kind, protocol, ports, port)
       const holder = sim.context.lookup(sim, kindBack, from, to, back)
-      if (holder === undefined) return { kind: kindBack, src: from, dst: to, ports: back }
+      const candidate = { kind: kindBack, src: from, dst: to, ports: back }
+      if (holder === undefined) return candidate
+      search.taken ??= candidate
       if (!isSpent(sim, holder.entry)) continue
       if (search.closed === undefined) search.left = Math.min(search.left, limits.probesPastClosed)
       search.closed = longerSpent(search.closed, holder.entry)

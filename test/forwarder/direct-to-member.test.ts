@@ -102,6 +102,16 @@ for (const ct of [true, false])
       exchange(t, net, [{ ...balanced, srcPort: 1 }, direct, balanced, direct], tcpSyn)
     })
 
+    if (ct || protocol === 'tcp')
+      test(`an open direct connection keeps its port: ${variant}`, (t) => {
+        const net = worldOf(ct)
+        const [balanced, direct] = requestsOf(protocol)
+        const requests = [{ ...balanced, srcPort: 1 }, direct, balanced]
+        const ports = exchange(t, net, requests, tcpSyn)
+        t.is(ports[1], 40_000)
+        t.deepEqual(exchange(t, net, requests, tcpAck), ports)
+      })
+
     test(`a direct connection passes the router's chains in both directions: ${variant}`, (t) => {
       const net = worldOf(ct)
       net.run(

@@ -2,7 +2,7 @@
  * A single host with every kind of NAT that the datapath supports, and helpers that send packets through it.
  *
  *   a, b, near ─ red ─ router ─ blue ─ far1, far2        VIPs 10.9.9.1 (near), 10.9.9.2 (far1, far2)
- *                        └─ uplink ─ the outside          169.254.1.2 publishes b as 8080, and 10.9.9.2 as 9000
+ *                        └─ uplink ─ the outside          169.254.1.2 publishes b as 8080 and 8081, and 10.9.9.2 as 9000
  */
 import type { Datapath } from '../../datapath/datapath.ts'
 import { allPorts, uplinkRules } from '../../gateway/uplink/uplink-rule.ts'
@@ -88,6 +88,7 @@ export class TranslatingWorld {
     }
     const published = (['tcp', 'udp'] as const).flatMap((protocol) => [
       { ...place, protocol, hostPort: 8080, linkPort: 8080, port: 80 },
+      { ...place, protocol, hostPort: 8081, linkPort: 8081, port: 80 },
       {
         ...{ ...place, protocol, endpoint: `far-${protocol}`, address: '10.9.9.2' },
         ...{ hostPort: 9000, linkPort: 9000, port: 80 },
@@ -150,6 +151,7 @@ export const natPaths = {
   'a to the outside': { at: 'a', src: '10.1.0.2', dst: '8.8.8.8', dstPort: 443 },
   'b to the outside': { at: 'b', src: '10.1.0.3', dst: '8.8.8.8', dstPort: 443 },
   'to a published port': { at: 'up', src: '8.8.4.4', dst: '169.254.1.2', dstPort: 8080 },
+  'to a second published port': { at: 'up', src: '8.8.4.4', dst: '169.254.1.2', dstPort: 8081 },
   'to a published VIP': { at: 'up', src: '8.8.4.4', dst: '169.254.1.2', dstPort: 9000 },
   'hairpin to a published port': {
     at: 'up',
