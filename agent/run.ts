@@ -10,6 +10,7 @@ import { readTimers } from '../core/timers.ts'
 import { fastPathRemoved } from '../diagnostics/status/fast-path.ts'
 import { stackOf } from '../files/stack.ts'
 import { Emitter } from '../runtime/emitter.ts'
+import { violatedInvariants } from '../runtime/invariant.ts'
 import { Scope } from '../runtime/scope.ts'
 import { errorMessage, reportedElsewhere } from '../values/error.ts'
 import { openPlatform } from './platform.ts'
@@ -28,6 +29,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   for (const one of doubtfulVariables(process.env)) console.error(`midonet: ${one}`)
   if (settings.fastPath === 'on') console.error(`midonet: ${fastPathRemoved}`)
   const scope = new Scope()
+  scope.addProblems('assertions', violatedInvariants)
   const reloads = new Emitter()
   process.on('SIGHUP', () => reloads.emit())
   const starting = startAgent(scope, {

@@ -11,6 +11,7 @@ import type { Datapath, InstalledFlow, Upcall } from '../datapath/datapath.ts'
 import { MalformedError } from '../packet/bytes.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 import { formatProblem } from '../problems/index.ts'
+import { violatedInvariants } from '../runtime/invariant.ts'
 import type { ResolvedAddress } from '../simulator/compile/port-policy.ts'
 import type { RecordedTrace } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
@@ -38,7 +39,7 @@ import {
 } from './observe/round-trip.ts'
 import { packetAt, type TraceResult, tracePacket } from './observe/trace.ts'
 import { Traffic } from './observe/traffic.ts'
-import { Shortage } from './offload/exhaustion.ts'
+import { Exhaustion } from './offload/exhaustion.ts'
 import { Migration } from './offload/migration.ts'
 import { placementKinds } from './offload/placement.ts'
 import { PathProbes, promisesOf } from './path-probe.ts'
@@ -112,7 +113,7 @@ export class Forwarder {
   /** Undefined if the datapath has no connection tracking. */
   readonly #migration: Migration | undefined
   readonly #balancing: Balancing
-  readonly #shortage = new Shortage()
+  readonly #exhaustion = new Exhaustion()
   readonly #lost = new LostUpcalls()
   readonly #delivery: Delivery
   readonly #sharing: Sharing
@@ -539,7 +540,7 @@ export class Forwarder {
     const counters = this.#datapath.counters()
     const { masks, upcalls, lost, overruns, misses, portless = 0 } = counters
     const portConnections = this.#migration?.uses() ?? []
-    const shortage = this.#shortage.problem(portless, this.#now())
+    const shortage = this.#exhaustion.problem(portless, this.topology.state.lost, this.#now())
     const connectionProblem = this.#delivery.problem ?? this.#migration?.refusals() ?? shortage
     return {
       datapath: this.#datapath.kind,
@@ -571,6 +572,7 @@ export class Forwarder {
         ...this.preparation.problems(this.#now()),
         ...this.traffic.problems,
         ...this.#balancing.problems,
+        ...violatedInvariants(),
         ...this.#lost.problems(counters, this.topology, this.#now()),
         ...(connectionProblem ? [connectionProblem] : []),
       ],

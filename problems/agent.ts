@@ -14,6 +14,8 @@ export const agentProblems = {
     `the agent's task ${p.task} has not finished for ${p.minutes} min; restart the agent`,
   'check-failed': (p: Failure & { component: string }) =>
     `the state of ${p.component} is unknown: ${p.reason}; restart the agent if this persists`,
+  'assertion-failed': ({ statement }: { statement: string }) =>
+    `the agent expected that ${statement}; restart it, and please report this as a bug`,
   'underlay-address-missing': ({
     underlay,
     isSetting,

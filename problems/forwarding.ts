@@ -52,6 +52,9 @@ export const forwardingProblems = {
   'meter-failed': ({ reason }: Failure) => `bandwidth limits are not enforced: ${reason}`,
   'flow-state-full': (dropped: Dropped) =>
     `${droppedText(dropped)}: the flow state table is full; find the source with midonet dpctl dump-conntrack`,
+  'connections-lost': ({ count }: { count: number }) =>
+    `the flow state table was full, and could not take over ${count} open connections; ` +
+    'find the source with midonet dpctl dump-conntrack',
   'nat-ports-exhausted': (dropped: Dropped) =>
     `${droppedText(dropped)}: all ports of the SNAT address are in use; ${growPool}`,
   'nat-ports-delayed': (share: PortShare) =>

@@ -64,6 +64,8 @@ export class FlowState {
   readonly #entries: StateEntry[] = []
   /** Oldest first. Another host may have completed some of them. */
   readonly #halfOpen = new Set<StateEntry>()
+  /** The number of entries for which there was no room. They came from the datapath, a file or another host. */
+  lost = 0
   #hand = 0
   #keepsClosedUntilMs = 0
   /** Restricts SNAT to this host's source ports. Without it, all ports are available. */
@@ -158,7 +160,11 @@ export class FlowState {
   /** Adds an entry that was last used at `nowMs`, if there is room. */
   add(entry: StateEntry, nowMs: number, tags: Tag[]): void {
     const { forward, backward } = entry
-    if (this.isFull || !this.#keys.add(forward)) return
+    if (this.isFull) {
+      this.lost++
+      return
+    }
+    if (!this.#keys.add(forward)) return
     // A connection from an address and port to itself has the same key in both directions.
     if (!isSameTuple(forward, backward) && !this.#keys.add(backward)) {
       this.#keys.delete(forward)

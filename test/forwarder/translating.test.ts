@@ -111,6 +111,27 @@ test('a port at its connection limit is reported and does not affect other ports
   t.deepEqual(portConnections[0], { port: 'a', open: 3, limit: 3, refused: 1 })
 })
 
+test('connections that a full flow state cannot take over are reported', (t) => {
+  const net = new TranslatingWorld()
+  const { world } = net
+  Object.assign(world.forwarder.topology.state, { limit: 2 })
+  for (const port of [40_001, 40_002, 40_003]) {
+    open(net, from('a to the outside', port))
+    net.send(from('a to the outside', port))
+  }
+  t.deepEqual(world.forwarder.status().problems, [])
+  net.run('rule deny in up-out at 0 drop dst=9.9.9.9/32')
+  t.like(world.forwarder.status().problems, [{ code: 'connections-lost', count: 1 }])
+  world.wait(61_000, 61_000)
+  t.deepEqual(world.forwarder.status().problems, [])
+})
+
+test('a full connection table is reported if no port is the cause', (t) => {
+  const { world } = new TranslatingWorld()
+  Object.assign(world.datapath.connections ?? {}, { isFull: true })
+  t.deepEqual(world.forwarder.status().problems, [{ code: 'connection-table-full' }])
+})
+
 test('connections that find no free port are counted and reported in the status', (t) => {
   const net = new TranslatingWorld()
   net.run('rule few in up-out at 100005 snat:169.254.1.2:2000-2001')
