@@ -6,6 +6,7 @@ import { lookUpRoute } from '../datapath/linux/route-lookup.ts'
 import { openLinks } from '../datapath/linux/rtnetlink.ts'
 import { interfaceIndex, SystemCallError } from '../datapath/linux/syscall.ts'
 import type { RoundTrip, RoundTripSettings } from '../forwarder/observe/round-trip.ts'
+import { GatewayError } from '../gateway/error.ts'
 import { kernelSettings, runCommand } from '../gateway/host/exec.ts'
 import { findForeignRule, type HostTraffic } from '../gateway/host/foreign-rules.ts'
 import { decide, type Forwarded } from '../gateway/host/forward/chain.ts'
@@ -100,12 +101,17 @@ function namespaceOf({ sandbox, cni }: Endpoint): string | undefined {
 }
 
 async function findDroppingChain(packet: Forwarded): Promise<FirewallFinding | undefined> {
-  for (const chain of await readForwardChains(runCommand, kernelSettings, packet.family)) {
-    const decision = decide(chain, packet)
-    if (decision.verdict === 'drop')
-      return { kind: 'drop', chain: describeChain(chain, decision.by) }
+  try {
+    for (const chain of await readForwardChains(runCommand, kernelSettings, packet.family)) {
+      const decision = decide(chain, packet)
+      if (decision.verdict === 'drop')
+        return { kind: 'drop', chain: describeChain(chain, decision.by) }
+    }
+    return undefined
+  } catch (error) {
+    if (error instanceof GatewayError) return { kind: 'unknown', reason: error.message }
+    throw error
   }
-  return undefined
 }
 
 function routeInContainer(

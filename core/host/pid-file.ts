@@ -2,7 +2,7 @@
 
 import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { errorMessage } from '../../values/error.ts'
+import { errorMessage, hasCode } from '../../values/error.ts'
 
 const fileOf = (runDir: string): string => join(runDir, 'agent.pid')
 
@@ -35,7 +35,8 @@ export function runningAgent(runDir: string): number | undefined {
     const command = readFileSync(`/proc/${pid}/cmdline`, 'utf8')
     // An agent in a container, such as a managed plugin, records PID 1, which is another process on the host.
     return pid !== 1 && /(main|cli)\.js|midonet/.test(command) ? pid : undefined
-  } catch {
-    return undefined
+  } catch (error) {
+    if (hasCode(error, 'ENOENT', 'ESRCH')) return undefined
+    throw error
   }
 }

@@ -9,6 +9,7 @@ import { isVethName } from '../../names/interface-name.ts'
 import { broadcastOf, formatIp, parseCidr } from '../../packet/address.ts'
 import type { Problem } from '../../problems/index.ts'
 import { subnetOf } from '../../topology/cidr.ts'
+import { errorMessage } from '../../values/error.ts'
 import type { DesiredState, DesiredTunnel } from './desired.ts'
 import type { KernelSettings, Run } from './exec.ts'
 import { admitInFirewalld, closeFirewalld, openFirewalld } from './firewalld.ts'
@@ -60,6 +61,7 @@ export class Firewalls {
   #dropping: readonly Problem[] = []
   #evaluated: readonly [DesiredState, HostNetwork] | undefined
   #nonForwarding: readonly Problem[] = []
+  #unreadable: readonly Problem[] = []
   #environment:
     | {
         readonly of: HostNetwork
@@ -109,7 +111,7 @@ export class Firewalls {
   get problems(): readonly Problem[] {
     // firewalld's chains drop the traffic in that case, and the remedy is a different one.
     if (this.#problem !== undefined) return [this.#problem]
-    return [...this.#dropping, ...this.#nonForwarding]
+    return [...this.#dropping, ...this.#nonForwarding, ...this.#unreadable]
   }
 
   /**
@@ -195,9 +197,17 @@ export class Firewalls {
   ): Promise<void> {
     if (version !== this.#chainsAt) this.#chains.clear()
     this.#chainsAt = version
+    this.#unreadable = []
     for (const family of this.#withDns(families)) {
       if (this.#chains.has(family)) continue
-      this.#chains.set(family, await readForwardChains(this.#run, this.#settings, family))
+      try {
+        this.#chains.set(family, await readForwardChains(this.#run, this.#settings, family))
+      } catch (error) {
+        // The own rules are in place, so no container must wait for this check.
+        this.#unreadable = [
+          { code: 'check-failed', component: "the host's firewall", reason: errorMessage(error) },
+        ]
+      }
       this.#evaluated = undefined
     }
     this.#nonForwarding = families.length === 0 ? [] : findNonForwarding(this.#settings, network)

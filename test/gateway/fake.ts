@@ -14,6 +14,8 @@ import { formatRuleset, parseListing } from '../../gateway/host/table.ts'
 
 /** Simulates the links, firewalls and kernel settings of a host. */
 export class FakeHost {
+  /** The result of each listing of nft in JSON. */
+  jsonListing: CommandResult = { code: 0, stdout: '{"nftables":[]}', stderr: '' }
   readonly #links = new Map<string, Link>()
   #addresses: InterfaceAddress[] = []
   #routes: HostRoute[] = []
@@ -209,6 +211,7 @@ export class FakeHost {
   #nft(args: readonly string[], input: string): CommandResult {
     if (args.includes('-f')) return this.#load(input)
     if (!args.includes('list')) return { code: 0, stdout: '', stderr: '' }
+    if (args.includes('-j')) return this.jsonListing
     if (args.includes('firewalld'))
       return { code: 1, stdout: '', stderr: 'Error: No such file or directory' }
     if (args.includes('docker-bridges')) {

@@ -4,6 +4,7 @@ import test, { type ExecutionContext } from 'ava'
 import { removeAll } from '../../gateway/gateway.ts'
 import type { Run } from '../../gateway/host/exec.ts'
 import { closeFirewalld } from '../../gateway/host/firewalld.ts'
+import { readForwardChains } from '../../gateway/host/forward/foreign.ts'
 import {
   bridgesInNftables,
   closedInterfaces,
@@ -40,6 +41,26 @@ test('a failed command is not taken for a missing table', async (t) => {
   await t.throwsAsync(closeFirewalld(run), expected)
   await t.throwsAsync(enableForwarding(run, host.settings, 4), expected)
   t.is(host.kernel.get('net/ipv4/ip_forward'), '0', 'the host has not become an open router')
+})
+
+test('a filter table that iptables cannot express is read from nft', async (t) => {
+  const chain = { family: 'ip', table: 'filter', name: 'FORWARD', hook: 'forward', policy: 'drop' }
+  const run: Run = async (command) =>
+    command === 'nft'
+      ? { code: 0, stdout: JSON.stringify({ nftables: [{ table: {} }, { chain }] }), stderr: '' }
+      : { code: 1, stdout: '', stderr: "table `filter' is incompatible, use 'nft' tool." }
+  t.like(await readForwardChains(run, new FakeHost().settings, 4), [
+    { table: 'ip filter', policy: 'drop' },
+  ])
+})
+
+test('a firewall that cannot be read is a problem, and delays no container', async (t) => {
+  const host = new FakeHost()
+  host.jsonListing = { code: 1, stdout: '', stderr: 'Cannot allocate memory' }
+  const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
+  const gateway = openGateway(t, { store, hostId, ...host.access })
+  await gateway.settled(store.revision)
+  t.like(await gateway.problems(), [{ code: 'check-failed', component: "the host's firewall" }])
 })
 
 test("Docker's rules may be in legacy tables, which only iptables-legacy manages", async (t) => {

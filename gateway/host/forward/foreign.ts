@@ -27,7 +27,8 @@ export async function readForwardChains(
   family: Family,
 ): Promise<readonly ForwardChain[]> {
   const tables = await listFilters(run, settings, family)
-  return [...tables.map(parseFilterTable), ...(await readNftChains(run, family))]
+  const isListed = tables.some(({ command }) => !command.endsWith('-legacy'))
+  return [...tables.map(parseFilterTable), ...(await readNftChains(run, family, isListed))]
 }
 
 /** Names a chain for people: `chain forward of the nftables table inet filter`. */

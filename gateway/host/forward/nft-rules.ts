@@ -2,7 +2,8 @@
 
 import { type Block, hostCidr, parseBlock } from '../../../topology/cidr.ts'
 import { fieldsOf } from '../../../values/fields.ts'
-import type { Run } from '../exec.ts'
+import { GatewayError } from '../../error.ts'
+import { type Run, runToResult } from '../exec.ts'
 import type { Family } from '../iptables.ts'
 import type { Action, Condition, ForwardChain, Range, Rule } from './chain.ts'
 
@@ -17,15 +18,23 @@ const skippedTables: readonly unknown[] = ['midonet', 'docker-bridges']
 
 const unknown: Condition = { field: 'unknown' }
 
-/** Returns the forward chains that packets of a family traverse, except those of iptables' filter table. */
-export async function readNftChains(run: Run, family: Family): Promise<readonly ForwardChain[]> {
+/**
+ * Returns the forward chains that packets of a family traverse. That of the filter table is left out if iptables has
+ * listed it.
+ * @throws GatewayError
+ */
+export async function readNftChains(
+  run: Run,
+  family: Family,
+  isFilterListed: boolean,
+): Promise<readonly ForwardChain[]> {
   const families: readonly unknown[] = ['inet', family === 4 ? 'ip' : 'ip6']
   const bases = objectsOf(await list(run, ['chains']), 'chain').filter(
     ({ family: kind, table, name, hook }) =>
       hook === 'forward' &&
       families.includes(kind) &&
       !skippedTables.includes(table) &&
-      !(kind !== 'inet' && table === 'filter' && name === 'FORWARD'),
+      !(isFilterListed && kind !== 'inet' && table === 'filter' && name === 'FORWARD'),
   )
   const chains: ForwardChain[] = []
   for (const table of new Set(bases.map(tableOf))) {
@@ -43,7 +52,7 @@ function tableOf({ family, table }: Node): string {
   return `${family} ${table}`
 }
 
-/** Returns the rules of a table by chain, or undefined if the table is dormant or cannot be read. */
+/** Returns the rules of a table by chain, or undefined if the table is dormant or gone. */
 async function readRules(
   run: Run,
   table: readonly string[],
@@ -54,7 +63,7 @@ async function readRules(
   if (header === undefined) return undefined
   // nft 1.0.6 garbles the flags of a table in JSON.
   if (header.flags !== undefined) {
-    const { stdout } = await run('nft', ['-t', 'list', 'table', ...table])
+    const { stdout } = await runToResult(run, 'nft', ['-t', 'list', 'table', ...table])
     if (/^\tflags .*dormant/m.test(stdout)) return undefined
   }
   const sets = new Map<unknown, readonly unknown[]>()
@@ -73,17 +82,17 @@ async function readRules(
   return rules
 }
 
-/** Runs `nft list`. Returns nothing if nft fails, for example because the object was just deleted. */
+/** Runs `nft list`. Returns nothing if the object was just deleted. */
 async function list(
   run: Run,
   words: readonly string[],
   options: readonly string[] = [],
 ): Promise<readonly unknown[]> {
-  const { code, stdout } = await run('nft', ['-j', ...options, 'list', ...words])
+  const { code, stdout } = await runToResult(run, 'nft', ['-j', ...options, 'list', ...words])
   try {
     return code === 0 ? arrayOf(fieldsOf(JSON.parse(stdout)).nftables) : []
   } catch {
-    return []
+    throw new GatewayError('COMMAND_FAILED', `nft -j list ${words.join(' ')} printed invalid JSON`)
   }
 }
 
