@@ -60,6 +60,7 @@ test('a firewall that cannot be read is a problem, and delays no container', asy
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const gateway = openGateway(t, { store, hostId, ...host.access })
   await gateway.settled(store.revision)
+  await gateway.check()
   t.like(await gateway.problems(), [{ code: 'check-failed', component: "the host's firewall" }])
 })
 
