@@ -24,7 +24,9 @@ test('a name follows its service through encrypted tunnels', async (t) => {
   t.timeout(1_700_000)
   // An emulated machine needs a minute to verify the eBPF programs, at each of its restarts.
   const settings = { ...timers({ lease: 30_000 }), MIDONET_DATAPATH: 'ovs' }
-  const cluster = (await startMachines(3, { settings })).closeAfter(t)
+  const cluster = (await startMachines(1, { settings })).closeAfter(t)
+  // dockerd gives containerd 15 seconds to start, which is too little if three do so at once.
+  for (const index of [1, 2]) await cluster.boot(index)
   const [h1, h2, h3] = cluster.engines as [Engine, Engine, Engine]
   for (const engine of cluster.engines) await mustType(engine, firewall.join('\n'))
   await form([h1], [])
