@@ -4,7 +4,7 @@ import type { Express, NextFunction, Request, Response } from 'express'
 import express from 'express'
 import { type Names, replaceKnownIds } from '../names/names.ts'
 import { InvalidObjectError, StoreError, TopologyError } from '../topology/error.ts'
-import { errorMessage, hasCode } from '../values/error.ts'
+import { errorMessage, hasCode, reportedElsewhere } from '../values/error.ts'
 import { ApiError } from './error.ts'
 import { readJsonBodies } from './json-body.ts'
 import { createObjectsRouter, type ObjectsDependencies } from './objects.ts'
@@ -43,10 +43,9 @@ export function createApi(dependencies: ApiDependencies): Express {
 export function createFrontApi(started: Promise<Express>, startingStatus: () => unknown): Express {
   const app = createApp()
   let api: Express | undefined
-  // The caller reports a failed start.
-  void Promise.allSettled([started]).then(([result]) => {
-    if (result.status === 'fulfilled') api = result.value
-  })
+  started.then((complete) => {
+    api = complete
+  }, reportedElsewhere)
   app.get('/status', (_, response, next) => {
     if (api === undefined) response.json(startingStatus())
     else next()

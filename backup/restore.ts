@@ -31,6 +31,7 @@ import { referrers } from '../topology/referrers.ts'
 import type { Draft, Entry, Reader } from '../topology/store/store.ts'
 import { exportedKinds, putEntry } from '../topology/store/transfer.ts'
 import { removeUplink, uplinkChains } from '../topology/uplink.ts'
+import { contains } from '../values/lookup.ts'
 
 /** The inputs of a restore. */
 export interface RestorePlan {
@@ -61,7 +62,7 @@ export function restoreTopology(
   const added = current.list('network').filter(({ id }) => draft.get('network', id) === undefined)
   const dropped = draft.list('endpoint').filter((endpoint) => {
     const now = current.get('endpoint', endpoint.id)
-    if (now === undefined) return !interfaces.has(endpoint.interface ?? '')
+    if (now === undefined) return !contains(interfaces, endpoint.interface)
     return membershipOf(draft, endpoint) !== membershipOf(current, now)
   })
   for (const { id } of dropped) deleteEndpoint(draft, id)

@@ -270,7 +270,7 @@ function copyNetwork(draft: Draft, replica: Reader, network: Network): void {
     if (kind === 'router') draft.put(kind, device)
     else draft.put(kind, { ...device, mtu: replica.get(kind, id)?.mtu ?? network.mtu })
   }
-  if (referrers(draft, 'network', 'port', network.routerPort ?? '').length === 0) {
+  if (referrers(draft, 'network', 'port', network.routerPort).length === 0) {
     clearIdleLinks(draft, network, findIdleLinks(draft, network, network))
     putLink(draft, network)
   }

@@ -30,6 +30,7 @@ import { isStoreOutage } from '../topology/error.ts'
 import type { Store } from '../topology/store/store.ts'
 import { errorMessage } from '../values/error.ts'
 import { fieldsOf } from '../values/fields.ts'
+import { contains } from '../values/lookup.ts'
 import { settleCredentials } from './access/credential-change.ts'
 import { searchRoster } from './access/exchange.ts'
 import { Successor } from './access/successor.ts'
@@ -138,7 +139,7 @@ export class Member implements ActiveMember {
   /** Whether the cluster has revoked this host's certificate. */
   get isRevoked(): boolean {
     const { isRefused, roster } = this.membership
-    return isRefused === true || roster.revoked.includes(this.#serial ?? '')
+    return isRefused === true || contains(roster.revoked, this.#serial)
   }
 
   /** Whether an operator has removed this host. */

@@ -32,19 +32,8 @@ export interface FailedStart {
   readonly exitCode: number
 }
 
-interface Description {
-  readonly Name?: string
-  readonly Config?: { readonly Labels?: Readonly<Record<string, string>> | null }
-  readonly HostConfig?: {
-    readonly NetworkMode?: string
-    readonly RestartPolicy?: { readonly Name?: string }
-  }
-  readonly State?: {
-    readonly Status?: string
-    readonly Error?: string
-    readonly ExitCode?: number
-    readonly StartedAt?: string
-  }
+function textOf(field: unknown): string {
+  return typeof field === 'string' ? field : ''
 }
 
 /** Reads the output of `docker inspect`. Returns undefined if no start has failed, or Swarm replaces the container. */
@@ -53,20 +42,22 @@ export function readFailedStart(
   description: unknown,
   driver: string,
 ): FailedStart | undefined {
-  const { Name = id, Config, HostConfig, State = {} }: Description = fieldsOf(description)
-  const { Status = '', Error: error, ExitCode = 0, StartedAt = '' } = State
-  if (!error || !['created', 'exited', 'restarting'].includes(Status)) return undefined
-  if (Config?.Labels?.['com.docker.swarm.task.id'] !== undefined) return undefined
+  const { Name, Config, HostConfig, State } = fieldsOf(description)
+  const { Status, Error: message, ExitCode, StartedAt } = fieldsOf(State)
+  const { NetworkMode, RestartPolicy } = fieldsOf(HostConfig)
+  const error = textOf(message)
+  if (!error || !['created', 'exited', 'restarting'].includes(textOf(Status))) return undefined
+  if ('com.docker.swarm.task.id' in fieldsOf(fieldsOf(Config).Labels)) return undefined
   return {
     id,
-    name: Name.replace(/^\//, ''),
-    startedAt: StartedAt,
+    name: textOf(Name).replace(/^\//, '') || id,
+    startedAt: textOf(StartedAt),
     reason: reasonOf(error, driver),
     cause: causeOf(error, driver),
-    owner: /^container:(.+)/.exec(HostConfig?.NetworkMode ?? '')?.[1],
-    policy: HostConfig?.RestartPolicy?.Name || 'no',
+    owner: /^container:(.+)/.exec(textOf(NetworkMode))?.[1],
+    policy: textOf(fieldsOf(RestartPolicy).Name) || 'no',
     isRestarting: Status === 'restarting',
-    exitCode: ExitCode,
+    exitCode: typeof ExitCode === 'number' ? ExitCode : 0,
   }
 }
 

@@ -19,6 +19,7 @@ import { awaitedHosts } from '../topology/recovery.ts'
 import type { Store } from '../topology/store/store.ts'
 import { errorMessage } from '../values/error.ts'
 import { fieldsOf } from '../values/fields.ts'
+import { contains, valueAt } from '../values/lookup.ts'
 import { type RestartDecision, RestartDecisions } from './decisions.ts'
 import { type FailedStart, isWanted, readFailedStart } from './failed-start.ts'
 
@@ -225,7 +226,7 @@ export class Starter {
     const { failed, nextMs } = down
     if (!this.#isPending(down) || this.#scope.clock.now() < nextMs) return false
     return (
-      !this.#suspects.has(failed.id) && !this.#down.has(failed.owner ?? '') && !this.#isOutage()
+      !this.#suspects.has(failed.id) && !contains(this.#down, failed.owner) && !this.#isOutage()
     )
   }
 
@@ -283,7 +284,7 @@ function ownersFirst(all: readonly FailedStart[]): readonly FailedStart[] {
   const ordered: FailedStart[] = []
   const add = (one: FailedStart | undefined) => {
     if (one === undefined || !byId.delete(one.id)) return
-    add(byId.get(one.owner ?? ''))
+    add(valueAt(byId, one.owner))
     ordered.push(one)
   }
   for (const one of all) add(one)

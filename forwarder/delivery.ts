@@ -18,6 +18,7 @@ import { type AnyAddress, natSharesTag, type Tag } from '../simulator/table/tag.
 import { stayHere } from '../simulator/tunnel/tunnel.ts'
 import { empty } from '../simulator/walk/action-lists.ts'
 import type { Missing, OutcomeKind } from '../simulator/walk/outcome.ts'
+import { valueAt } from '../values/lookup.ts'
 import { takeDue } from './announcement.ts'
 import { commitState, leavesState } from './commit.ts'
 import { Executor } from './executor.ts'
@@ -363,7 +364,7 @@ export class Delivery {
    */
   #settleLong(current: PacketContext): void {
     const { sim, topology, now } = this.#dependencies
-    const port = topology.ports.get(current.start ?? '')
+    const port = valueAt(topology.ports, current.start)
     if (port === undefined && !isRecirculated(current.key)) return
     const { tagCount } = sim
     const flow = { mask: sim.mask, tags: sim.tags.slice(0, tagCount), tagCount }

@@ -16,6 +16,7 @@
  */
 import { readU8, readU32, writeU16, writeU32 } from '../packet/bytes.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
+import { valueAt } from '../values/lookup.ts'
 
 /** The timers and sizes of probing. */
 export const limits = {
@@ -256,7 +257,7 @@ export function promisesOf({ peers, ports }: VirtualTopology): ReadonlyMap<strin
     if (peers.repliesToProbes(host)) promises.set(host, limits.least)
   if (promises.size === 0) return promises
   for (const port of ports.values()) {
-    const known = port.kind === 'bridge' ? promises.get(port.remote?.host ?? '') : undefined
+    const known = port.kind === 'bridge' ? valueAt(promises, port.remote?.host) : undefined
     if (port.kind !== 'bridge' || port.remote === undefined || known === undefined) continue
     // A network may be older than the encryption. Its senders are notified of the lower limit.
     const most = port.remote.path?.encryptedMtu || Number.POSITIVE_INFINITY

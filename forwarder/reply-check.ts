@@ -14,6 +14,7 @@ import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { allowsRequest } from '../simulator/port/tracked.ts'
 import { hasSameEnds, Simulation } from '../simulator/walk/simulation.ts'
 import { isOfPolicy } from '../topology/policy/ids.ts'
+import { valueAt } from '../values/lookup.ts'
 
 /** Evaluates the `checkReply` actions of a packet. */
 export class ReplyCheck {
@@ -63,7 +64,7 @@ export class ReplyCheck {
     const { connections } = this.#datapath
     const verdict = connections?.verdict(frame, zone, mark)
     if (verdict !== 'stale') return verdict === 'reply'
-    const port = this.#topology.ports.get(this.#topology.zones.ofDatapath(zone)?.zone.id ?? '')
+    const port = valueAt(this.#topology.ports, this.#topology.zones.ofDatapath(zone)?.zone.id)
     const key = createKey()
     if (port === undefined || !extractKey(frame, inPort, key)) return false
     const isSender = port.vport === inPort

@@ -17,9 +17,9 @@ export function referrers<K extends Kind>(
   reader: Reader,
   kind: K,
   target: Kind,
-  id: string,
+  id: string | undefined,
 ): ObjectOf<K>[] {
-  return marked(reader, kind, referenceMark(target, id))
+  return id === undefined ? [] : marked(reader, kind, referenceMark(target, id))
 }
 
 /** Returns the object of a kind that has a name. Only kinds with unique names are indexed. */

@@ -6,6 +6,7 @@ import { namedVipsOn } from '../driver/model/swarm/service-ids.ts'
 import type { RecentContainers } from '../policy/recent.ts'
 import type { DockerName, Network } from '../topology/model.ts'
 import { indexed } from '../values/cache.ts'
+import { contains } from '../values/lookup.ts'
 import type { Neighbor } from './entries.ts'
 
 /** The sources of the names. */
@@ -54,7 +55,7 @@ export function nameNeighbor(
   // A label applies on all networks of its container.
   const isAmbiguous = selector
     .networksOf(endpoint)
-    .some((id) => foreignBridges.includes(recent.network(id)?.bridge ?? ''))
+    .some((id) => contains(foreignBridges, recent.network(id)?.bridge))
   return isAmbiguous ? { ...neighbor, needsNetwork: true } : neighbor
 }
 

@@ -7,6 +7,7 @@ import type { Kind, Vtep } from '../topology/model.ts'
 import { zoneMemberId } from '../topology/schema/host.ts'
 import type { Store } from '../topology/store/store.ts'
 import { isVtepPortId, vtepName } from '../topology/vtep.ts'
+import { contains } from '../values/lookup.ts'
 import { VtepController, type VtepControllerDependencies } from './controller.ts'
 import { withdrawMacs } from './local-macs.ts'
 import { Transport, type VtepKeys } from './transport.ts'
@@ -141,7 +142,7 @@ export class VtepControllers {
         await store.transact((draft) => {
           if (draft.get('vtepState', state.id)?.host === host) draft.delete('vtepState', state.id)
         })
-    const isRetained = (port: string) => retained.has(store.get('vtepPort', port)?.vtep ?? '')
+    const isRetained = (port: string) => contains(retained, store.get('vtepPort', port)?.vtep)
     await withdrawMacs(store, host, ({ port }) => isVtepPortId(port) && !isRetained(port))
     return wasIdle && this.#controllers.size === 0 ? idle : limits.sweepMs
   }

@@ -4,6 +4,7 @@ import { groupBy } from '../topology/group-by.ts'
 import type { BridgePort, Vtep, VtepBinding, VtepPort } from '../topology/model.ts'
 import type { Replication } from '../topology/schema/vtep.ts'
 import type { Reader } from '../topology/store/store.ts'
+import { valueAt } from '../values/lookup.ts'
 
 /** The representation of a bridge on a switch. */
 export interface LogicalSwitch {
@@ -81,7 +82,7 @@ export function wantedSwitches(
       const direct =
         other?.zone === vtep.zone
           ? other.address
-          : members.get(reader.get('binding', portId)?.host ?? '')
+          : valueAt(members, reader.get('binding', portId)?.host)
       if (portId !== port.id) macs.set(mac, direct ?? members.get(proxy) ?? '')
     }
     return {

@@ -3,6 +3,7 @@
  * logical switches that have its description, their remote MAC addresses, and their VLAN bindings.
  */
 import type { Vtep } from '../topology/model.ts'
+import { valueAt } from '../values/lookup.ts'
 import type { SharedSwitch } from './desired.ts'
 import type { JsonObject } from './json-stream.ts'
 import type { Operation } from './ovsdb.ts'
@@ -132,7 +133,7 @@ class Plan implements Difference {
       if (row.MAC === unknownDst) found.set(row.logical_switch, { uuid, ...row })
     for (const [uuid, { floodTo }] of this.existing) {
       const row = found.get(uuid)
-      const set = this.#tables.rows('Physical_Locator_Set').get(row?.locator_set ?? '')
+      const set = valueAt(this.#tables.rows('Physical_Locator_Set'), row?.locator_set)
       const flooded = set?.locators.map((locator) => this.#addressOf(locator)).sort()
       if (String(flooded) === String(floodTo) || !this.#makeRoom()) continue
       const locators = ['set', floodTo.map((address) => this.#locator(address))]

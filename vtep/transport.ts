@@ -5,6 +5,7 @@ import { connect, createServer, type Server, type Socket } from 'node:net'
 import { connect as connectTls, createServer as createTlsServer } from 'node:tls'
 import type { Vtep } from '../topology/model.ts'
 import { ovsdbPort } from '../topology/vtep.ts'
+import { valueAt } from '../values/lookup.ts'
 import { VtepError } from './error.ts'
 
 /** The timeout for connecting and for the TLS handshake. */
@@ -82,7 +83,7 @@ export class Transport {
   #listen(port: number): Listener {
     const waiting: Listener['waiting'] = new Map()
     const server = createServer({ noDelay: true, pauseOnConnect: true }, (socket) => {
-      const settle = waiting.get(socket.remoteAddress ?? '')
+      const settle = valueAt(waiting, socket.remoteAddress)
       if (settle === undefined) socket.destroy()
       else settle(socket)
     })

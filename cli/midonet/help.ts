@@ -1,5 +1,6 @@
 /** The groups of `midonet --help`, and the commands as data for the manual and the man page. */
 import type { Command, Option } from 'commander'
+import { contains } from '../../values/lookup.ts'
 
 const groups: Readonly<Record<string, readonly string[]>> = {
   'Everyday commands:': ['status', 'ps', 'flows', 'trace', 'inspect', 'console'],
@@ -58,7 +59,7 @@ export function describeCommands(program: Command) {
         visit(command, [...words, command.name()], group || command.helpGroup()),
       )
     const options = command.options.filter(({ hidden }) => !hidden)
-    const isShared = ({ long }: Option) => sharedFlags.includes(long ?? '')
+    const isShared = ({ long }: Option) => contains(sharedFlags, long)
     for (const option of options.filter(isShared)) shared.set(option.flags, termOf(option))
     const usage = [...words, command.usage().replace('[options]', '').trim()].join(' ').trim()
     const terms = [

@@ -102,8 +102,9 @@ async function changeList(
     ? call(options, 'PUT', path, { entries })
     : call(options, 'POST', `${path}/${operation}`, { entries }).catch(async (error) => {
         if (!errorMessage(error).includes('no stored list is named')) throw error
-        const [jobs] = await Promise.allSettled([runningJobs(options)])
-        if (jobs.status === 'rejected' || !jobs.value.some((job) => job.name === name)) throw error
+        // The jobs only improve the message.
+        const jobs = await runningJobs(options).catch(() => Promise.reject(error))
+        if (!jobs.some((job) => job.name === name)) throw error
         throw new CommandError(
           `${name} is a job, and no stored list; run: midonet policy ${operation} --job ${name} ENTRY...`,
         )

@@ -1,4 +1,6 @@
 /** The help texts of `midonet cli`. */
+
+import { valueAt } from '../../values/lookup.ts'
 import { catalog, childrenOf } from '../resource/catalog.ts'
 import type { Collection } from '../resource/collection.ts'
 import { verbWords } from './parse.ts'
@@ -20,7 +22,7 @@ export function helpText(words: readonly string[]): readonly string[] {
         return `    ${attribute} ${meaning}`
       }),
   ])
-  return [...about, ...(notes.get(name ?? '') ?? [])]
+  return [...about, ...(valueAt(notes, name) ?? [])]
 }
 
 /** The remarks and examples that follow the attributes of a type. */

@@ -6,6 +6,7 @@ import { groupBy } from '../../topology/group-by.ts'
 import type { HostKey } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { encryptedZone } from '../../topology/tunnel.ts'
+import { valueAt } from '../../values/lookup.ts'
 import { hasSession } from './device.ts'
 import { isAdmitted } from './record.ts'
 import type { PeerStatus } from './status.ts'
@@ -33,7 +34,7 @@ export function describePeers(
   const others = reader.list('host').filter(({ id }) => id !== host && isAdmitted(reader, id))
   const peers = others.map(({ id, name }): PeerStatus => {
     const key = reader.get('hostKey', id)
-    const peer = byKey.get(key?.publicKey ?? '')
+    const peer = valueAt(byKey, key?.publicKey)
     // The zone with the lowest id carries the traffic.
     const [zone] = zonesOf(id)
       .filter((zone) => own.includes(zone))

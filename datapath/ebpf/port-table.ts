@@ -7,6 +7,7 @@
 import { release, version } from 'node:os'
 import createDebug from 'debug'
 import { isGroupMac } from '../../packet/address.ts'
+import { contains } from '../../values/lookup.ts'
 import { DatapathError, type Vport } from '../datapath.ts'
 import type { HostEvent, MonitoredLinks } from '../link.ts'
 import { borrow, isOwn, restore } from '../linux/interface-restore.ts'
@@ -227,7 +228,7 @@ export class PortTable {
     // The kernel removes a program together with its interface.
     if (link === undefined) this.remove(index)
     // The owner of a tunnel adds it again, which sets it up.
-    else if (!link.up && tunnelKinds.has(link.kind ?? '')) this.#forget(index)
+    else if (!link.up && contains(tunnelKinds, link.kind)) this.#forget(index)
     else if (!link.peerElsewhere) this.#setPeer(index, undefined)
     // A runtime sets the address before it sets the peer up.
     else if (link.carrier === true) this.#stalePeers.add(index)
@@ -297,7 +298,7 @@ export class PortTable {
   /** Returns the program for an interface. Tunnels have a separate program. */
   #programOf(index: number): Loaded {
     const { monitor, programs } = this.#dependencies
-    return tunnelKinds.has(monitor.at(index)?.kind ?? '') ? programs.tunnel : programs.port
+    return contains(tunnelKinds, monitor.at(index)?.kind) ? programs.tunnel : programs.port
   }
 
   #remember(index: number, name: string): Vport {

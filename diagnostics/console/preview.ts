@@ -17,6 +17,7 @@ import { checkRules } from '../../topology/validate/validate.ts'
 import { denyReasonText, protocolName } from '../../trace/deny-reason.ts'
 import { TracePacketError, tracePacketOf } from '../../trace/packet.ts'
 import { findDenial } from '../../trace/verdict.ts'
+import { valueAt } from '../../values/lookup.ts'
 import { describeRule } from '../inspect/rule-text.ts'
 
 const host = 'preview'
@@ -38,7 +39,7 @@ export async function previewChange(
   const changes = draft.changes()
   checkRules(changes, draft)
   const owners = ownersOf(objects)
-  const nameOf = (address: string) => names.get(owners.get(address)?.[0]?.id ?? '') ?? address
+  const nameOf = (address: string) => valueAt(names, owners.get(address)?.[0]?.id) ?? address
   const changed = (talk: ConnectionSummary, cause: string) => ({
     ...talk,
     from: nameOf(talk.src),

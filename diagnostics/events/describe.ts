@@ -15,6 +15,7 @@ import {
 } from '../../topology/model.ts'
 import { withoutScope } from '../../topology/published.ts'
 import type { Change, Entry, Reader } from '../../topology/store/store.ts'
+import { contains } from '../../values/lookup.ts'
 import type { Occurrence } from './event.ts'
 import { attributesOf, changesOf, limits as fieldLimits, type NameOf } from './fields.ts'
 import { isReported, withoutGenerated } from './generated.ts'
@@ -61,7 +62,7 @@ function withoutRenumbering(changes: readonly Change[]): readonly Change[] {
     ),
   )
   return changes.filter(({ kind, before, value }) => {
-    if (kind !== 'rule' || before === undefined || !extended.has(value?.chain ?? '')) return true
+    if (kind !== 'rule' || before === undefined || !contains(extended, value?.chain)) return true
     return JSON.stringify({ ...before, position: 0 }) !== JSON.stringify({ ...value, position: 0 })
   })
 }

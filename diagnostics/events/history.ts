@@ -8,6 +8,7 @@ import type { Names } from '../../names/names.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
 import { fieldsOf } from '../../values/fields.ts'
+import { valueAt } from '../../values/lookup.ts'
 import { type EventFilter, type EventsResponse, type HistoryEvent, mentions } from './event.ts'
 
 /** The size of the history. */
@@ -118,7 +119,7 @@ function withLateNames(events: readonly HistoryEvent[], current: Names): readonl
     if (['container', 'network'].includes(event.type) && !isUnnamed(event))
       names.set(event.id, event.name)
   return events.map((event) => {
-    const name = isUnnamed(event) && (names.get(event.id) ?? current.get(event.id ?? ''))
+    const name = isUnnamed(event) && (names.get(event.id) ?? valueAt(current, event.id))
     return name ? { ...event, name } : event
   })
 }

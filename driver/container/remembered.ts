@@ -4,6 +4,7 @@
  * The copy of a Compose service is recognized by the hash of its configuration and by its name, which no image can set.
  */
 import { containerOptionNames, policyOptionNames } from '../../names/option-names.ts'
+import { contains } from '../../values/lookup.ts'
 import { isDerivedMac } from '../model/endpoint/mac.ts'
 import type { Attachment, Container, Options } from './record.ts'
 
@@ -74,7 +75,7 @@ export function remember(
 ): Remembered | undefined {
   const own = protectionsOf(given)
   // A container that the user has connected lacks the service's alias.
-  const isDeclared = compose !== undefined && names.includes(service?.name ?? '') && !isEmpty(own)
+  const isDeclared = compose !== undefined && contains(names, service?.name) && !isEmpty(own)
   const first = original ?? (isDeclared ? { ...compose, names: [], options: own } : undefined)
   const found = before === undefined ? first : before.declared
   const declared = found && {

@@ -5,6 +5,7 @@ import { displayName, type Names } from '../../names/names.ts'
 import { closest } from '../../text/typing.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { contains } from '../../values/lookup.ts'
 import { confirmedReadings, readingsOf, stemOf } from './name-patterns.ts'
 import type { Container, Service } from './record.ts'
 import type { ContainerRecords } from './records.ts'
@@ -77,7 +78,7 @@ export class Selector {
       .list('network')
       .flatMap(({ id, bridge }) => (names.get(id) === name ? bridge : []))
     const isOnBridge = ({ network }: Endpoint) =>
-      bridges.includes(reader.get('network', network)?.bridge ?? '')
+      contains(bridges, reader.get('network', network)?.bridge)
     for (const kind of accepted) {
       const found = members.filter((member) =>
         kind === 'network' ? isOnBridge(member.endpoint) : hasName(member, kind, name),

@@ -17,6 +17,7 @@ import {
   readSync,
   writeSync,
 } from 'node:fs'
+import { valueAt } from '../../values/lookup.ts'
 
 /** Size limits for hosts files. */
 export const limits = {
@@ -68,7 +69,7 @@ export function withEntries(
   const kept = lines.filter((line) => {
     if (!isAgentLine(line)) return true
     // Only the first of two identical lines is kept.
-    return missing.delete(line) || !(isNamed.get(line.split(' ', 1)[0] ?? '') ?? !keepsOthers)
+    return missing.delete(line) || !(valueAt(isNamed, line.split(' ', 1)[0]) ?? !keepsOthers)
   })
   if (missing.size === 0) return kept.join('\n')
   const endsWithNewline = kept.at(-1) === ''

@@ -128,14 +128,17 @@ export class NameSync {
     const { state: context, docker, passMs = limits.passMs } = this.#dependencies
     const isNamed = await this.#fetchNames(context)
     // The names in the store and those in the containers do not depend on each other's success.
-    const [stored] = await Promise.allSettled([this.#storeNames(context)])
-    this.#problem = undefined
-    const isWritten = await this.#updateFiles(context)
-    const isServed = await this.#serveAll(context)
-    this.#findings.set([this.#problem])
-    if (stored.status === 'rejected') throw stored.reason
+    let isPublished = false
+    try {
+      await this.#storeNames(context)
+    } finally {
+      this.#problem = undefined
+      const isWritten = await this.#updateFiles(context)
+      isPublished = (await this.#serveAll(context)) && isWritten
+      this.#findings.set([this.#problem])
+    }
     // A busy file or an unlisted network is not a failure, and usually lasts for a moment.
-    const isComplete = (isNamed || !docker.isExpected()) && isWritten && isServed
+    const isComplete = (isNamed || !docker.isExpected()) && isPublished
     this.#incompletePasses = isComplete ? 0 : this.#incompletePasses + 1
     return isComplete
       ? passMs

@@ -275,8 +275,7 @@ export class DockerMirror {
   /** Sends one request, and reports a problem if Docker does not respond in time. Never rejects. */
   async probe(waitMs: number = limits.commandMs): Promise<void> {
     const ping = async () => !this.isExpected() || (await this.client.ping()) === undefined
-    const [result] = await Promise.allSettled([orAfter(waitMs, ping(), false, this.#scope.clock)])
-    const isUp = result.status === 'fulfilled' && result.value
+    const isUp = await orAfter(waitMs, ping(), false, this.#scope.clock).catch(() => false)
     this.#unresponsive.set(isUp ? [] : [{ code: 'docker-not-responding' }])
     // The next successful listing ends the problem.
     if (!isUp) this.#containersLoop.within(0)

@@ -3,6 +3,7 @@ import { LRUCache } from 'lru-cache'
 import { lookUpNames, type Names } from '../../names/names.ts'
 import { isOfService } from '../../topology/generated.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { valueAt } from '../../values/lookup.ts'
 import { endpointOfMember } from '../model/swarm/service-ids.ts'
 import type { DockerContainer, DockerNetwork } from './docker.ts'
 
@@ -89,6 +90,6 @@ function storedName(store: Reader, id: string): string | undefined {
 function serviceName(store: Reader, id: string, names: Names): string | undefined {
   const member = store.get('poolMember', id)
   if (member !== undefined)
-    return names.get(endpointOfMember(store, member)?.id ?? '') ?? member.address
+    return valueAt(names, endpointOfMember(store, member)?.id) ?? member.address
   return store.get('balancerPool', store.get('vip', id)?.pool ?? id)?.peerNames?.[0]
 }

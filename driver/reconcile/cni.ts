@@ -6,6 +6,7 @@
 import { LinkError, type OpenContainer } from '../../datapath/link.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
+import { contains } from '../../values/lookup.ts'
 import type { Finding, HasEnd, Snapshot, Symptom } from './finding.ts'
 
 /** Returns the findings for CNI attachments and networks. They do not depend on Docker. */
@@ -54,7 +55,7 @@ export function findAttachmentProblems(snapshot: Snapshot): readonly Symptom[] {
 function withoutLink({ store, host, links }: Snapshot): readonly Endpoint[] {
   const names = new Set(links.map((link) => link.name))
   return referrers(store, 'endpoint', 'host', host).filter(
-    (one) => one.cni !== undefined && !names.has(one.interface ?? ''),
+    (one) => one.cni !== undefined && !contains(names, one.interface),
   )
 }
 

@@ -3,6 +3,7 @@
 import { isVethName } from '../../names/interface-name.ts'
 import type { Deletion } from '../../topology/deletion-guard.ts'
 import { referrers } from '../../topology/referrers.ts'
+import { contains } from '../../values/lookup.ts'
 import { isAttached, isReconciledHere } from './diff.ts'
 import type { Finding, Snapshot } from './finding.ts'
 
@@ -14,7 +15,7 @@ export function shareOfDocker(snapshot: Snapshot, findings: readonly Finding[]):
     networks: store.list('network').filter((network) => isReconciledHere(snapshot, network)).length,
     endpoints: referrers(store, 'endpoint', 'host', host)
       .filter((one) => one.cni === undefined)
-      .filter((one) => attached.has(one.interface ?? '')).length,
+      .filter((one) => contains(attached, one.interface)).length,
     pools: new Set(
       store.list('address').flatMap((address) => (address.gateway ? [] : address.pool)),
     ).size,

@@ -4,6 +4,7 @@ import type { Link } from '../../datapath/link.ts'
 import { isVethName, peerVethName } from '../../names/interface-name.ts'
 import type { Address, Endpoint, Network, Pool } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
+import { valueAt } from '../../values/lookup.ts'
 import { type DockerNetwork, isDriver } from '../engine/docker.ts'
 import { linkNames, peerOf } from '../model/endpoint/link-names.ts'
 import { globalSpace } from '../plugin/ipam-driver.ts'
@@ -35,7 +36,7 @@ function findEndpoints(snapshot: Snapshot, docker: readonly DockerNetwork[]): Fi
         kind: 'endpoint',
         id: endpoint.id,
         what: `endpoint ${short(endpoint.id)} (${addressOf(endpoint)}): it no longer exists in Docker`,
-        ...(isAttached(links.get(endpoint.interface ?? '')) &&
+        ...(isAttached(valueAt(links, endpoint.interface)) &&
           !snapshot.hasRemovedSandbox?.(endpoint) && { inUse: true }),
       }),
     )
@@ -57,7 +58,7 @@ function findNetworks(snapshot: Snapshot, docker: readonly DockerNetwork[]): Fin
   const links = new Map(snapshot.links.map((link) => [link.name, link]))
   const used = new Set(
     endpointsHere(snapshot)
-      .filter((endpoint) => isAttached(links.get(endpoint.interface ?? '')))
+      .filter((endpoint) => isAttached(valueAt(links, endpoint.interface)))
       .map(({ network }) => network),
   )
   const gone = snapshot.store
@@ -187,7 +188,7 @@ function attachedAddresses(snapshot: Snapshot) {
   const links = new Map(snapshot.links.map((link) => [link.name, link]))
   const inUse = new Set(
     endpointsHere(snapshot)
-      .filter((endpoint) => isAttached(links.get(endpoint.interface ?? '')))
+      .filter((endpoint) => isAttached(valueAt(links, endpoint.interface)))
       .flatMap(({ network, address, address6 }) =>
         [address, address6].map((one) => `${network} ${one?.split('/')[0]}`),
       ),

@@ -189,15 +189,17 @@ export class Reconciler {
 
   /** Returns the delay until the next pass. */
   async #pass(): Promise<number> {
-    const [query] = await Promise.allSettled([this.#queryDocker()])
-    try {
-      await this.#compare(query.status === 'fulfilled' ? query.value : undefined)
-    } catch (error) {
+    const forgetFindings = (error: unknown): never => {
       // Findings from before the failure must be observed twice again.
       this.#seen.clear()
       throw error
     }
-    if (query.status === 'rejected') throw query.reason
+    const listing = await this.#queryDocker().catch(async (error: unknown) => {
+      // The store and the kernel can be compared without Docker.
+      await this.#compare(undefined).catch(forgetFindings)
+      throw error
+    })
+    await this.#compare(listing).catch(forgetFindings)
     const isNew = [...this.#seen.values()].some(({ isWaiting }) => !isWaiting)
     const { confirm, reconcile } = this.#timers
     if (isNew || this.#symptoms.hasUnconfirmed) return confirm

@@ -25,6 +25,7 @@ import { assertInvariant } from '../../runtime/invariant.ts'
 import { Offenders } from '../../runtime/offenders.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import type { Change } from '../../topology/store/store.ts'
+import { contains } from '../../values/lookup.ts'
 import type { Denials } from './denials.ts'
 import { tupleOf } from './one-way.ts'
 import type { Points } from './points.ts'
@@ -203,7 +204,7 @@ export class Traffic {
     if (sensor !== undefined) {
       this.#readChanged(sensor, sensor.capacity.changed + 1)
       for (const id of this.#muted.keys())
-        if (ports.has(this.#known.get(id)?.from ?? '')) this.#read(sensor.read(id))
+        if (contains(ports, this.#known.get(id)?.from)) this.#read(sensor.read(id))
       this.#simulateWaiting(steps * limits.simulations, ports)
     }
     denials.catchUp(ports, now())

@@ -17,6 +17,7 @@ import { ipDstWord, ipSrcWord, portsWord } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { allowsRequest, isTracked, markOf } from '../../simulator/port/tracked.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
+import { valueAt } from '../../values/lookup.ts'
 import { originOf } from '../offload/convert.ts'
 
 const slice = 64
@@ -64,7 +65,7 @@ export class MarkRenewal {
   step(): void {
     for (const one of this.#waiting.splice(-slice)) {
       const { ports, zones } = this.#topology
-      const port = ports.get(zones.ofDatapath(one.zone)?.zone.id ?? '')
+      const port = valueAt(ports, zones.ofDatapath(one.zone)?.zone.id)
       const side = (one.mark & openedBy.mask) >>> 0
       // The next reply shows which side has opened a connection without one.
       if (port === undefined || side === 0) continue

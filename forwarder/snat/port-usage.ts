@@ -3,6 +3,7 @@ import { natZoneName } from '../../simulator/compile/nat-share.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { isClosing, keyKinds, type StateEntry } from '../../simulator/state/entry.ts'
 import type { Span } from '../../topology/port-span.ts'
+import { valueAt } from '../../values/lookup.ts'
 import { keyKindOf } from '../sync/record.ts'
 
 /** The ports of one zone's connections. */
@@ -41,7 +42,7 @@ export function takeCensus(
     const isShared = zone && (zone.kind !== 'port' || ports.get(zone.id)?.peer !== undefined)
     const name = isShared ? natZoneName(zone) : undefined
     if (name !== undefined && isMeant(name) && !byName.has(name)) byName.set(name, new PortsInUse())
-    byNumber.set(number, byName.get(name ?? ''))
+    byNumber.set(number, valueAt(byName, name))
   }
   for (const entry of state.entries()) {
     const port = entry.backward.ports >>> 16

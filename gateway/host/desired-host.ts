@@ -4,6 +4,7 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import type { ChangeBatch, Reader } from '../../topology/store/store.ts'
+import { contains } from '../../values/lookup.ts'
 import { uplinkOn } from '../uplink/link.ts'
 import {
   composeState,
@@ -93,7 +94,7 @@ export class DesiredHost {
     const known = this.#byRouter.get(router)
     const before = known?.uplink
     const stored = uplinkOn(this.#store, this.#host, router)
-    if (retained.has(before?.interface ?? stored?.interface ?? ''))
+    if (contains(retained, before?.interface ?? stored?.interface))
       return { router, before, uplink: before, udpPorts: [], tcpPorts: [] }
     const found = stored && desiredRouter(this.#store, stored, before)
     const uplink = found?.uplink

@@ -4,6 +4,7 @@
  */
 
 import { cidrsOverlap, lengthOf } from '../../topology/cidr.ts'
+import { contains } from '../../values/lookup.ts'
 import { GatewayError } from '../error.ts'
 import type { KernelSettings, Run } from './exec.ts'
 import type { Family } from './iptables.ts'
@@ -69,7 +70,7 @@ function activeChains(ruleset: string, { family, kind }: HostTraffic): readonly 
   const nftFamilies: readonly string[] = [families[family].nft, 'inet', 'netdev']
   return ruleset.split(/^table /m).flatMap((text) => {
     const table = /^\S+ \S+/.exec(text)?.[0] ?? ''
-    if (!nftFamilies.includes(table.split(' ')[0] ?? '') || knownTable.test(table)) return []
+    if (!contains(nftFamilies, table.split(' ')[0]) || knownTable.test(table)) return []
     return [...text.matchAll(/^\tchain (\S+) \{.*\n((?:\t\t.*\n)*)/gm)].flatMap(
       ([, name, body]) => {
         const lines = (body ?? '').split('\n').map((line) => line.trim())

@@ -415,14 +415,15 @@ export class ResolvedAddresses {
       stored.version++
     }
     const begunMs = clock.now()
-    const [result] = await Promise.allSettled([
-      this.#worker.release(
-        chosen.map(({ port, address, groups }) => ({ port, address, groups })),
-        idleMs,
-      ),
-    ])
-    // Without a response, all addresses stay.
-    const removed = result.status === 'fulfilled' ? result.value : undefined
+    const leaving = chosen.map(({ port, address, groups }) => ({ port, address, groups }))
+    let removed: readonly boolean[] | undefined
+    let failure: unknown
+    try {
+      removed = await this.#worker.release(leaving, idleMs)
+    } catch (error) {
+      // Without a response, all addresses stay.
+      if (!isWorkerDown(error)) failure = error
+    }
     const spentMs = clock.now() - begunMs
     const lines: AddressLine[] = []
     for (const [at, stored] of chosen.entries()) {
@@ -440,7 +441,7 @@ export class ResolvedAddresses {
     this.#file.append(lines)
     const pauseMs = removed === undefined ? 0 : Math.min(spentMs / limits.share, limits.pauseMsMax)
     this.#nextRemovalMs = clock.now() + Math.max(limits.pauseMs, pauseMs)
-    if (result.status === 'rejected' && !isWorkerDown(result.reason)) throw result.reason
+    if (failure !== undefined) throw failure
   }
 
   #noteExpired({ port, address, names }: Stored): void {

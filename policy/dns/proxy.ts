@@ -39,6 +39,7 @@ import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
 import { cachedByIdentity } from '../../values/cache.ts'
 import { errorMessage } from '../../values/error.ts'
+import { valueAt } from '../../values/lookup.ts'
 import {
   type Allowed,
   limits as addressLimits,
@@ -293,7 +294,7 @@ export class DnsProxy implements Lookups {
     const { addresses } = this.#dependencies
     const earlier = [
       ...others.map((one) => addresses.allowedFor(one)),
-      this.#departed.get(endpoint.sandbox ?? '') ?? [],
+      valueAt(this.#departed, endpoint.sandbox) ?? [],
     ].find(({ length }) => length > 0)
     if (earlier === undefined) return
     const isForbidden = this.#forbidding([endpoint])

@@ -14,6 +14,7 @@ import {
   ipSrc,
   ipSrcWord,
 } from '../../packet/key-fields.ts'
+import { valueAt } from '../../values/lookup.ts'
 import { sourceFor, sourceFor6 } from '../device/address.ts'
 import type { VirtualBridgePort, VirtualPort, VirtualRouterPort } from '../device/device.ts'
 import { originOfHost, ownOrigin } from '../device/origins.ts'
@@ -191,7 +192,7 @@ export function receiveReply(
   { ports, zones }: PathFinder & { readonly zones: Zones },
 ): void {
   sim.seeEthDst()
-  const link = ports.get(zones.ofDatapath(ethDst(sim.work) - returnMac)?.zone.id ?? '')
+  const link = valueAt(ports, zones.ofDatapath(ethDst(sim.work) - returnMac)?.zone.id)
   if (link?.kind !== 'router' || !link.router.zone.isInDatapath) {
     sim.context.unkeyed = true
     sim.drop('balancer-changed')

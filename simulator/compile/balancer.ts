@@ -18,6 +18,7 @@ import type {
   Vip,
 } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
+import { valueAt } from '../../values/lookup.ts'
 import {
   anyPort,
   seedOf,
@@ -84,8 +85,8 @@ export class Balancers {
   get monitored(): readonly Monitored[] {
     this.#monitored ??= [...this.#members.values()].flatMap((member) => {
       const pool = this.#pools.get(member.pool)
-      const monitor = this.#monitors.get(pool?.healthMonitor ?? '')
-      const balancer = this.#balancers.get(pool?.loadBalancer ?? '')
+      const monitor = valueAt(this.#monitors, pool?.healthMonitor)
+      const balancer = valueAt(this.#balancers, pool?.loadBalancer)
       if (monitor?.adminUp !== true || balancer?.adminUp !== true) return []
       const { router } = balancer
       if (router === undefined) return []
@@ -153,7 +154,7 @@ export class Balancers {
   }
 
   #touchPool(pool: string | undefined, touched: Set<string>): void {
-    this.#touch(this.#pools.get(pool ?? '')?.loadBalancer, touched)
+    this.#touch(valueAt(this.#pools, pool)?.loadBalancer, touched)
   }
 
   #touch(balancer: string | undefined, touched: Set<string>): void {

@@ -7,6 +7,7 @@ import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { isEnforced } from '../../topology/policy/list.ts'
 import type { Change } from '../../topology/store/store.ts'
+import { valueAt } from '../../values/lookup.ts'
 import type { Sources, VirtualContainer } from '../device/workload.ts'
 import { memberAddressTag, siblingsTag, type Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
@@ -74,7 +75,7 @@ export class Containers {
   }
 
   #siblingsOf(endpoint: Endpoint): readonly Endpoint[] {
-    const ids = this.#bySandbox.get(sandboxOf(endpoint) ?? '') ?? []
+    const ids = valueAt(this.#bySandbox, sandboxOf(endpoint)) ?? []
     return [...ids].flatMap((id) => (id === endpoint.id ? [] : (this.#endpoints.get(id) ?? [])))
   }
 }

@@ -7,6 +7,7 @@ import type { Dhcp6Lease } from '../../packet/dhcp6-reply.ts'
 import { isIpv6 } from '../../topology/cidr.ts'
 import type { DhcpHost, DhcpSubnet } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
+import { valueAt } from '../../values/lookup.ts'
 import type { VirtualBridge } from '../device/device.ts'
 import { addressTag, dhcpTag, type Tag } from '../table/tag.ts'
 import { invalidateDevice } from './learned.ts'
@@ -47,7 +48,7 @@ export class DhcpServices {
     if (this.#subnets.size === 0 && renewed.size === 0) return
     for (const id of renewed) this.#renew(bridges.get(id), tags)
     for (const { subnet, mac } of hosts) {
-      const bridge = bridges.get(this.#subnets.get(subnet)?.bridge ?? '')
+      const bridge = valueAt(bridges, this.#subnets.get(subnet)?.bridge)
       if (bridge !== undefined && !renewed.has(bridge.id)) this.#lease(bridge, mac, tags)
     }
   }

@@ -13,6 +13,7 @@ import { probedFormat } from '../../topology/host-format.ts'
 import type { Host, HostFormat, TunnelZone } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import { encryptedZone } from '../../topology/tunnel.ts'
+import { contains } from '../../values/lookup.ts'
 import {
   type Place,
   placeOf,
@@ -222,7 +223,7 @@ export class Peers {
     const host = this.#bound.get(id)?.host
     this.#withdrawn.delete(id)
     if (value !== undefined && this.#unplugged.delete(id)) moved.add(id)
-    if (value === undefined && before?.host === host && this.#alive.has(host ?? ''))
+    if (value === undefined && before?.host === host && contains(this.#alive, host))
       this.#withdrawn.set(id, 0)
   }
 

@@ -1,6 +1,7 @@
 /** Assignment of QoS policies to ports and bridges. */
 import type { QosPolicy } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
+import { valueAt } from '../../values/lookup.ts'
 import type { Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
 import { invalidateDevice } from './learned.ts'
@@ -40,7 +41,7 @@ export class QosPolicies {
     for (const user of touched) {
       const [kind, id = ''] = user.split(' ')
       const device = kind === 'port' ? devices.ports.get(id) : devices.bridges.get(id)
-      const qos = this.#policies.get(this.#users.get(user) ?? '')
+      const qos = valueAt(this.#policies, this.#users.get(user))
       if (device === undefined || device.qos === qos) continue
       device.qos = qos
       invalidateDevice(device, tags)

@@ -2,6 +2,7 @@
 import type { Network } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import { tenantLink } from '../../topology/uplink.ts'
+import { valueAt } from '../../values/lookup.ts'
 import type { VirtualRouterPort } from '../device/device.ts'
 import type { Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
@@ -24,7 +25,7 @@ export class PortRoles {
     if (touched.length === 0) return
     const gateways = new Set(this.#internal.values())
     for (const id of touched) {
-      const port = ports.get(id ?? '')
+      const port = valueAt(ports, id)
       if (port?.kind !== 'router') continue
       const role = gateways.has(port.id) ? 'internal' : this.#isUplink(port) ? 'uplink' : undefined
       if (role !== port.role) tags.push(port.tag)

@@ -12,6 +12,7 @@ import { inPort, tunnelId, tunnelSrc } from '../../packet/key-fields.ts'
 import { metadataPortId } from '../../topology/metadata.ts'
 import type { Binding, BridgePort, LearnedRoute, Port, Route } from '../../topology/model.ts'
 import type { Change, ChangeBatch } from '../../topology/store/store.ts'
+import { valueAt } from '../../values/lookup.ts'
 import type {
   Filtered,
   VirtualBridge,
@@ -131,7 +132,7 @@ export class VirtualTopology {
     const vport = inPort(key)
     const bound = this.#byVport.get(vport | 0)
     if (bound !== undefined) return bound
-    const port = this.ports.get(this.vteps.portAt(tunnelSrc(key), tunnelId(key)) ?? '')
+    const port = valueAt(this.ports, this.vteps.portAt(tunnelSrc(key), tunnelId(key)))
     return port?.vtep?.output.port === vport ? port : undefined
   }
 

@@ -5,6 +5,7 @@ import { policyOptionNames } from '../../names/option-names.ts'
 import { closest } from '../../text/typing.ts'
 import { hostNamer } from '../../topology/host-name.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
+import { contains } from '../../values/lookup.ts'
 import { type CoverageDependencies, coverageReader } from './coverage.ts'
 import type { Observation } from './observation.ts'
 import { observationsMax } from './observations.ts'
@@ -71,7 +72,7 @@ function describeMissing(dependencies: ObservationDependencies, name: string): s
   const hosts = reader
     .list('endpoint')
     .filter(({ policy }) => policy?.observes === true)
-    .filter((endpoint) => bridges.includes(reader.get('network', endpoint.network)?.bridge ?? ''))
+    .filter((endpoint) => contains(bridges, reader.get('network', endpoint.network)?.bridge))
     .map(({ host }) => host)
   if (hosts.includes(hostId))
     return observer.isWaiting(name)

@@ -3,6 +3,7 @@ import { statSync } from 'node:fs'
 import { jobAlias } from '../../../names/job.ts'
 import type { JobFile } from '../../../topology/policy/list-file.ts'
 import { errorMessage } from '../../../values/error.ts'
+import { contains } from '../../../values/lookup.ts'
 import { CommandError } from '../error.ts'
 import { type DockerArguments, parseDockerArguments, valuesOf } from './arguments.ts'
 import { selectedSocket } from './engine.ts'
@@ -103,7 +104,7 @@ async function readFiles({
       warn(`warning: --allow takes ${value} as an entry; to read that file, use --allow-file`)
   if (allowFile.length === 0) return { allowed: [], expected: [] }
   const outputs = [report, saveList].flatMap((path) => identityOf(path ?? '') ?? [])
-  const lost = allowFile.find((path) => outputs.includes(identityOf(path) ?? ''))
+  const lost = allowFile.find((path) => contains(outputs, identityOf(path)))
   if (lost !== undefined)
     throw new CommandError(`the output would replace the list ${lost}; write it to another file`)
   const [{ readListFile }, { parseJobFile }] = await Promise.all([

@@ -5,6 +5,7 @@
 import { realpathSync, statSync } from 'node:fs'
 import { dirname, resolve } from 'node:path'
 import { errorMessage, hasCode } from '../../../values/error.ts'
+import { contains } from '../../../values/lookup.ts'
 import { CommandError } from '../error.ts'
 import type { DockerOption } from './arguments.ts'
 import { refusal } from './refusals.ts'
@@ -120,7 +121,7 @@ function findExposed(source: string, controlPaths: readonly string[]): string | 
     // A source inside a directory that the user cannot enter is refused, so only the ones above it matter.
     const control = chainOf(path, [...absent, 'EACCES'])
     return chains.some(
-      ([own = '', ...parents]) => control.includes(own) || parents.includes(control[0] ?? ''),
+      ([own = '', ...parents]) => control.includes(own) || contains(parents, control[0]),
     )
   })
 }

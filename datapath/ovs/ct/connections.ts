@@ -19,6 +19,7 @@ import {
 import { etherTypeIpv6 } from '../../../packet/extract.ts'
 import { type FlowKey, fragLater, word } from '../../../packet/flow-key.ts'
 import { etherType, ipFrag, ipSrcWord, portsWord } from '../../../packet/key-fields.ts'
+import { valueAt } from '../../../values/lookup.ts'
 import { judgeReply, keyOfFrame } from '../../connection-lookup.ts'
 import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from '../../datapath.ts'
 import { monotonicMs } from '../stats.ts'
@@ -81,7 +82,7 @@ export class KernelConnections implements Connections {
   verdict(frame: Uint8Array, zone: number, mark: number): ReplyVerdict {
     const key = keyOfFrame(frame)
     if (ipFrag(key) === fragLater) {
-      const sinceMs = this.#datagrams.get(datagramIn(zone, frame, key) ?? '')
+      const sinceMs = valueAt(this.#datagrams, datagramIn(zone, frame, key))
       return sinceMs !== undefined && monotonicMs() - sinceMs <= fragmentMs ? 'reply' : 'other'
     }
     const packet = connectionOf(frame, key)

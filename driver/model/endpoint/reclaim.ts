@@ -57,7 +57,7 @@ export function takeAddress(
           isPending(context, 'address', one.id),
         )
   const wanted = request.address && addressId(pool, canonicalAddress(request.address))
-  if (held.some(({ id }) => id === wanted)) draft.delete('address', wanted ?? '')
+  if (wanted !== undefined && held.some(({ id }) => id === wanted)) draft.delete('address', wanted)
   try {
     return requestAddress(draft, pool, request)
   } catch (error) {

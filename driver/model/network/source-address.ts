@@ -37,7 +37,7 @@ function findObstacle(reader: Reader, plan: NetworkPlan, family: 4 | 6): string 
   if ((family === 4 ? plan.subnets : plan.subnets6).length === 0)
     return `the network has no IPv${family} subnet`
   const routerId = byName(reader, 'router', router)?.id
-  const hasProvider = referrers(reader, 'network', 'router', routerId ?? '').some(
+  const hasProvider = referrers(reader, 'network', 'router', routerId).some(
     (network) => network.router === routerId && network.provider !== undefined,
   )
   if (provider !== undefined || hasProvider)

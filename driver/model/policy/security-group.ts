@@ -19,6 +19,7 @@ import { memberMark, referenceMark } from '../../../topology/references.ts'
 import { byName, referrers } from '../../../topology/referrers.ts'
 import { releaseChains } from '../../../topology/release.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
+import { contains } from '../../../values/lookup.ts'
 import { DriverError } from '../../error.ts'
 
 /** The fields that make a port a member of its groups. */
@@ -115,7 +116,7 @@ export function lostGroups(
   )
   // A group that was renamed still applies.
   if (targets.length >= securityGroups.length) return []
-  return securityGroups.filter((name) => !targets.includes(findChain(reader, name)?.id ?? ''))
+  return securityGroups.filter((name) => !contains(targets, findChain(reader, name)?.id))
 }
 
 /** Returns the names for which no group exists. */

@@ -10,6 +10,7 @@ import { requireBlock } from '../../../topology/cidr.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { cachedByIdentity } from '../../../values/cache.ts'
 import { errorMessage } from '../../../values/error.ts'
+import { contains } from '../../../values/lookup.ts'
 import { Listener } from '../listener.ts'
 import type { Upstream } from '../upstream.ts'
 import { ForwarderLink, hostSource } from './link.ts'
@@ -28,7 +29,7 @@ export async function openForwarder(
   const { store, hostId, links, names, docker } = core
   const warn = (reason: string, source?: string) => {
     const container = docker.containers?.find(({ endpoints }) =>
-      endpoints.some(({ addresses }) => addresses.includes(source ?? '')),
+      endpoints.some(({ addresses }) => contains(addresses, source)),
     )
     const client = container ? `container ${container.name}` : (source ?? 'all its clients')
     scope.warn(
