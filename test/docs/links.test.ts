@@ -61,3 +61,14 @@ test('the index links to every page', (t) => {
     [],
   )
 })
+
+test('pages for users do not link to the pages for contributors', (t) => {
+  const isForContributors = (path: string) => path.startsWith('docs/development')
+  const links = manual
+    .filter((page) => page !== 'docs/README.md' && !isForContributors(page))
+    .flatMap((page) =>
+      linksOf(page).flatMap(([path]) => (isForContributors(path) ? `${page}: ${path}` : [])),
+    )
+  // Measured figures link to their method.
+  t.deepEqual(links, ['docs/reference/performance.md: docs/development/benchmarks.md'])
+})
