@@ -26,7 +26,7 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   const settings = withCluster(given)
   checkProxySocket(settings)
   const timers = readTimers(process.env)
-  for (const one of doubtfulVariables(process.env)) console.error(`midonet: ${one}`)
+  for (const warning of doubtfulVariables(process.env)) console.error(`midonet: ${warning}`)
   if (settings.fastPath === 'on') console.error(`midonet: ${fastPathRemoved}`)
   const scope = new Scope()
   scope.addProblems('assertions', violatedInvariants)

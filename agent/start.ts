@@ -90,11 +90,11 @@ async function openSockets(
   started: Promise<Started>,
 ): Promise<void> {
   const { settings, platform, earlySocket, reloads } = dependencies
-  const driver = started.then((one) => one.driver)
+  const driver = started.then((parts) => parts.driver)
   // Each call returns the failure of a start to Docker, but there may be no call.
   driver.catch(reportedElsewhere)
   const api = createFrontApi(
-    started.then((one) => one.api),
+    started.then((parts) => parts.api),
     () => startingStatus(settings),
   )
   await openPluginSockets(scope, { settings, earlySocket, links: platform.links, started: driver })

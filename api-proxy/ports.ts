@@ -45,7 +45,7 @@ export async function addPorts(
   const parsed = parse(body)
   if (parsed === undefined) return body
   if (!Array.isArray(parsed)) return replacePorts(body, [inspectedPorts(store, parsed)])
-  const attached = new Set(parsed.filter((one) => endpointsOf(store, one).length > 0))
+  const attached = new Set(parsed.filter((container) => endpointsOf(store, container).length > 0))
   await inspections.complete([...attached].map(({ Id }) => Id))
   const listed = (container: Container) =>
     merge([
@@ -55,7 +55,7 @@ export async function addPorts(
     ])
   return replacePorts(
     body,
-    parsed.map((one) => (attached.has(one) ? listed(one) : undefined)),
+    parsed.map((container) => (attached.has(container) ? listed(container) : undefined)),
   )
 }
 
@@ -103,7 +103,9 @@ function nameOf({ PrivatePort, Type }: ListedPort): string {
 function merge(ports: readonly ListedPort[]): readonly ListedPort[] {
   const published = new Set(ports.filter((port) => port.PublicPort !== undefined).map(nameOf))
   const kept = ports.filter((port) => port.PublicPort !== undefined || !published.has(nameOf(port)))
-  const unique = new Map(kept.map((one) => [`${nameOf(one)} ${one.IP} ${one.PublicPort}`, one]))
+  const unique = new Map(
+    kept.map((mapping) => [`${nameOf(mapping)} ${mapping.IP} ${mapping.PublicPort}`, mapping]),
+  )
   return [...unique.values()].sort(
     (a, b) => a.PrivatePort - b.PrivatePort || (a.PublicPort ?? 0) - (b.PublicPort ?? 0),
   )
@@ -131,10 +133,10 @@ function inspectedPorts(store: Store, container: Container): PortMap | undefined
       .sort()
       .map((name) => [name, null]),
   )
-  for (const one of all) {
-    if (one.PublicPort === undefined) continue
-    const binding = { HostIp: one.IP ?? '', HostPort: String(one.PublicPort) }
-    ports[nameOf(one)] = [...(ports[nameOf(one)] ?? []), binding]
+  for (const mapping of all) {
+    if (mapping.PublicPort === undefined) continue
+    const binding = { HostIp: mapping.IP ?? '', HostPort: String(mapping.PublicPort) }
+    ports[nameOf(mapping)] = [...(ports[nameOf(mapping)] ?? []), binding]
   }
   return ports
 }

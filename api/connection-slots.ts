@@ -45,8 +45,8 @@ export class ConnectionSlots {
   }
 
   #evict(): void {
-    const [address, sockets] = [...this.#anonymous].reduce((busiest, one) =>
-      one[1].size > busiest[1].size ? one : busiest,
+    const [address, sockets] = [...this.#anonymous].reduce((busiest, client) =>
+      client[1].size > busiest[1].size ? client : busiest,
     )
     const [oldest] = sockets
     if (oldest === undefined) return

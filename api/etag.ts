@@ -38,7 +38,7 @@ export function matchesTags(tags: string, current: object | undefined): boolean 
   if (current === undefined) return false
   if (tags.trim() === '*') return true
   const tag = etagOf(current)
-  return tags.split(',').some((one) => one.trim() === tag)
+  return tags.split(',').some((candidate) => candidate.trim() === tag)
 }
 
 /** Sorts object keys, so that their order does not affect the tag. */

@@ -71,7 +71,7 @@ function readLine(path: string, line: string, number: number): Token[] {
     )
   // A quoted token is accepted with and without its quotes.
   const forms = new Set([token, unquote(token)])
-  return [...forms].map((one) => ({ digest: digestOf(one), scope }))
+  return [...forms].map((form) => ({ digest: digestOf(form), scope }))
 }
 
 /** Returns the scope of the token in an `Authorization` header, or undefined if the token is unknown. */

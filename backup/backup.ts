@@ -146,8 +146,8 @@ function save(stateDir: string, text: string): string | undefined {
   const name = `${new Date().toISOString().replaceAll(/[-:]/g, '')}.jsonl`
   writeSecretFile(join(folder, name), text)
   const older = readdirSync(folder).filter(
-    (one) => one !== name && /^\d{8}T[\d.]+Z\.jsonl$/.test(one),
+    (file) => file !== name && /^\d{8}T[\d.]+Z\.jsonl$/.test(file),
   )
-  for (const one of older.sort().slice(0, 1 - savedMax)) rmSync(join(folder, one))
+  for (const file of older.sort().slice(0, 1 - savedMax)) rmSync(join(folder, file))
   return join(folder, name)
 }

@@ -22,7 +22,8 @@ export function poolConflicts(sides: Sides): readonly string[] {
   const { cluster, own } = sides
   return own.list('pool').flatMap((pool) => {
     const other = poolsOverlapping(cluster, pool.subnet).find(
-      (one) => one.space === pool.space && (one.id !== pool.id || !isSameNetwork(sides, one)),
+      (other) =>
+        other.space === pool.space && (other.id !== pool.id || !isSameNetwork(sides, other)),
     )
     if (other === undefined) return addressConflicts(sides, pool)
     const here = describePool(own, pool)
@@ -76,7 +77,7 @@ function addressConflicts({ cluster, own, hostId }: Sides, pool: Pool): readonly
 
 function networksOf(reader: Reader, { subnet }: Pool): readonly Network[] {
   return networksOverlapping(reader, subnet).filter(({ subnets, subnets6 }) =>
-    [...subnets, ...subnets6].some((one) => one.subnet === subnet),
+    [...subnets, ...subnets6].some((range) => range.subnet === subnet),
   )
 }
 
@@ -119,7 +120,7 @@ function knownConflict({ cluster, own }: Sides, entry: Entry): string | undefine
     const { bridge, stations = [] } = entry.value
     const address = stations
       .flatMap(({ addresses, addresses6 = [], mac }) => [...addresses, ...addresses6, mac])
-      .find((one) => isTaken(staticEntryMark(bridge, one)))
+      .find((address) => isTaken(staticEntryMark(bridge, address)))
     return address && addressTaken(own, cluster, address, bridge)
   }
   const name = 'name' in entry.value ? entry.value.name : undefined
@@ -147,7 +148,9 @@ function nameTaken(own: Reader, { kind, id }: Entry, name: string): string {
       `stop its members on this host (${names}), and rename it with: ${rename}`
     )
   }
-  const networks = referrers(own, 'network', kind, id).map((one) => label(own, 'network', one.id))
+  const networks = referrers(own, 'network', kind, id).map((network) =>
+    label(own, 'network', network.id),
+  )
   const share = `; to use the cluster's ${kind} instead, remove network ${networks.join(', ')} until after the join`
   return `${what}; rename it on this host with: ${rename}${networks.length === 0 ? '' : share}`
 }

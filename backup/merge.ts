@@ -239,7 +239,9 @@ function countReferences(draft: Draft, own: Reader, { id, subnet }: Pool): void 
   const pool = draft.get('pool', id)
   const users = [draft, own]
     .flatMap((reader) => networksOverlapping(reader, subnet))
-    .filter((one) => [...one.subnets, ...one.subnets6].some((each) => each.subnet === subnet))
-  const references = new Set(users.map((one) => one.id)).size
+    .filter((network) =>
+      [...network.subnets, ...network.subnets6].some((each) => each.subnet === subnet),
+    )
+  const references = new Set(users.map((network) => network.id)).size
   if (pool !== undefined && pool.references < references) draft.put('pool', { ...pool, references })
 }

@@ -69,7 +69,7 @@ export function restoreTopology(
   for (const network of draft.list('network'))
     if (
       current.get('network', network.id) === undefined &&
-      added.some((one) => overlap(one, network))
+      added.some((other) => overlap(other, network))
     )
       deleteNetwork(draft, network.id)
   for (const network of added) addNetwork(draft, network)
@@ -173,7 +173,7 @@ export function addNetwork(draft: Draft, network: Network): void {
     ] as const
   ).flatMap(([kind, device, name]) => {
     if (name === undefined || device === undefined) return []
-    if (draft.list(kind).some((one) => one.name === name || one.id === name)) return []
+    if (draft.list(kind).some((object) => object.name === name || object.id === name)) return []
     return draft.get(kind, device) === undefined ? device : randomUUID()
   })
   const created = createNetwork(draft, {
@@ -233,7 +233,7 @@ function keepAllocations(draft: Draft, current: Reader, dropped: readonly Endpoi
   const addressesOf = (endpoints: readonly Endpoint[]) =>
     new Set(
       endpoints.flatMap(({ address, address6 }) =>
-        [address, address6].map((one) => one?.split('/')[0]),
+        [address, address6].map((cidr) => cidr?.split('/')[0]),
       ),
     )
   const released = addressesOf(dropped)

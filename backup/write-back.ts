@@ -113,7 +113,7 @@ export function cleanUpSteps(
 ): readonly Step[] {
   const gone = <K extends 'endpoint' | 'uplink'>(kind: K) =>
     referrers(restored, kind, 'host', host).filter(
-      (one) => replica.get(kind, one.id) === undefined && !hasLink(one.interface ?? ''),
+      (object) => replica.get(kind, object.id) === undefined && !hasLink(object.interface ?? ''),
     )
   const endpoints = gone('endpoint').map((endpoint): Step => {
     const run = (draft: Draft) => {
@@ -132,7 +132,7 @@ export function cleanUpSteps(
 
 /** Replaces a host's shares of source ports, which its established connections use. */
 export function writeShares(draft: Draft, { replica, host }: WriteBackPlan): void {
-  const ofHost = (reader: Reader) => reader.list('natShare').filter((one) => one.host === host)
+  const ofHost = (reader: Reader) => reader.list('natShare').filter((share) => share.host === host)
   for (const { id } of ofHost(draft)) draft.delete('natShare', id)
   copy(draft, 'natShare', ofHost(replica))
 }
@@ -293,7 +293,10 @@ function writeEndpoint(draft: Draft, plan: WriteBackPlan, given: Endpoint): void
   const bridge = draft.get('network', endpoint.network)?.bridge
   if (bridge === undefined)
     throw new TopologyError('MISSING_REFERENCE', 'its network is not in the store')
-  const filtersOf = (reader: Reader, one: Endpoint) => [membershipOf(reader, one), one.policy]
+  const filtersOf = (reader: Reader, version: Endpoint) => [
+    membershipOf(reader, version),
+    version.policy,
+  ]
   if (stored && !isDeepStrictEqual(filtersOf(draft, stored), filtersOf(replica, endpoint)))
     deleteEndpoint(draft, id)
   for (const name of port?.kind === 'bridge' ? staticAddressesOf(port) : [])

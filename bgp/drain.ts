@@ -141,7 +141,7 @@ export class Drains {
   advance(nowMs: number, isEstablished: (peer: string) => boolean): boolean {
     const requests = this.#store
       .list('bgpDrain')
-      .filter((one) => one.gateway === this.#host && !one.confirms)
+      .filter((drain) => drain.gateway === this.#host && !drain.confirms)
     if (requests.length + this.#progress.size === 0) return false
     for (const id of this.#progress.keys())
       if (this.#store.get('bgpDrain', id) === undefined) this.#progress.delete(id)
@@ -169,7 +169,7 @@ export class Drains {
 
   /** Starts the duration of the stages that the daemons have got. */
   applied(nowMs: number): void {
-    for (const one of this.#progress.values()) one.appliedMs ??= nowMs
+    for (const progress of this.#progress.values()) progress.appliedMs ??= nowMs
   }
 
   /** Confirms the finished requests, and deletes the confirmations of deleted requests. @throws StoreError */
@@ -185,8 +185,10 @@ export class Drains {
     const obsolete = store
       .list('bgpDrain')
       .filter(
-        (one) =>
-          one.host === host && one.confirms !== undefined && !this.#progress.has(one.confirms),
+        (drain) =>
+          drain.host === host &&
+          drain.confirms !== undefined &&
+          !this.#progress.has(drain.confirms),
       )
     if (finished.length + obsolete.length === 0) return
     await store.transact((draft) => {

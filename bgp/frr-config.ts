@@ -40,7 +40,7 @@ export const bfddFile = [
 /** Returns the startup configuration of bgpd. It may contain passwords. */
 export function renderFile(config: SpeakerConfig): string {
   const statements = statementsOf(config)
-  const at = (section: Section) => statements.filter((one) => one.section === section)
+  const at = (section: Section) => statements.filter((statement) => statement.section === section)
   return [
     ...at('top').map(({ set }) => set),
     `router bgp ${config.asn}`,
@@ -67,7 +67,7 @@ export function changesBetween(
   if (current.asn !== desired.asn) return undefined
   const before = statementsOf(current)
   const after = statementsOf(desired)
-  const known = new Map(before.map((one) => [one.key, one.set]))
+  const known = new Map(before.map((statement) => [statement.key, statement.set]))
   const desiredKeys = new Set(after.map(({ key }) => key))
   const removedPeers = new Set(current.peers.map(({ address }) => address))
   for (const { address } of desired.peers) removedPeers.delete(address)
@@ -78,9 +78,9 @@ export function changesBetween(
   const set = after.filter(({ key, set: text }) => known.get(key) !== text)
   if (commands.length + unset.length + set.length === 0) return []
   const unsetAt = (section: Section) =>
-    unset.flatMap((one) => (one.section === section ? (one.unset ?? []) : []))
+    unset.flatMap((statement) => (statement.section === section ? (statement.unset ?? []) : []))
   const setAt = (section: Section) =>
-    set.flatMap((one) => (one.section === section ? one.set.split('\n') : []))
+    set.flatMap((statement) => (statement.section === section ? statement.set.split('\n') : []))
   const inner = [
     ...commands,
     ...unsetAt('router'),
@@ -118,7 +118,11 @@ function statementsOf(config: SpeakerConfig): readonly Statement[] {
     // Only locally originated paths are advertised, so the router provides no transit between peers.
     always('top', `bgp as-path access-list ${name} seq 5 permit ^$`),
     ...[...maps.values()].map(({ name: map, sets }) => {
-      const lines = [`route-map ${map} permit 10`, ...sets.map((one) => ` set ${one}`), 'exit']
+      const lines = [
+        `route-map ${map} permit 10`,
+        ...sets.map((clause) => ` set ${clause}`),
+        'exit',
+      ]
       return plain('top', map, lines.join('\n'), `no route-map ${map}`)
     }),
     plain('router', 'router-id', `bgp router-id ${config.routerId}`, 'no bgp router-id'),

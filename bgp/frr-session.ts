@@ -6,7 +6,7 @@ type Json = Readonly<Record<string, unknown>>
 /** Returns one session per peer. Malformed input is ignored. */
 export function readSessions(neighbors: string, bfd: string): readonly BgpSession[] {
   const bfdStates = new Map(
-    list(parse(bfd)).map((one) => [String(one.peer), String(one.status ?? 'unknown')]),
+    list(parse(bfd)).map((peer) => [String(peer.peer), String(peer.status ?? 'unknown')]),
   )
   return Object.entries(object(parse(neighbors))).map(([peer, value]) => {
     const one = object(value)

@@ -337,7 +337,7 @@ function isRemoval(command: string): boolean {
 function frrUser(): { readonly uid: number; readonly gid: number } {
   const line = readFileSync('/etc/passwd', 'utf8')
     .split('\n')
-    .find((one) => one.startsWith('frr:'))
+    .find((line) => line.startsWith('frr:'))
   const [, , uid, gid] = line?.split(':').map(Number) ?? []
   if (uid !== undefined && gid !== undefined) return { uid, gid }
   const message = 'the user frr does not exist; reinstall FRR: apt-get install --reinstall frr'

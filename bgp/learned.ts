@@ -86,7 +86,7 @@ export async function writeLearned(
       .map((route) => [route.id, route]),
   )
   const obsolete = [...existing.keys()].filter((id) => !wanted.has(id))
-  const changed = [...wanted.values()].filter((one) => !isSame(one, existing.get(one.id)))
+  const changed = [...wanted.values()].filter((route) => !isSame(route, existing.get(route.id)))
   const total = obsolete.length + changed.length
   while (obsolete.length + changed.length > 0) {
     // Deletions come first, because a withdrawn route drops packets until it is deleted.
@@ -95,8 +95,8 @@ export async function writeLearned(
     await store.transact((draft) => {
       for (const id of removed) draft.delete('learnedRoute', id)
       if (draft.get('router', router) === undefined) return
-      for (const one of added)
-        if (draft.get('port', one.port) !== undefined) draft.put('learnedRoute', one)
+      for (const route of added)
+        if (draft.get('port', route.port) !== undefined) draft.put('learnedRoute', route)
     })
   }
   return total

@@ -154,7 +154,7 @@ async function ensureLink(sides: LinkSides, port: BgpPort): Promise<boolean> {
   const outerEnd = outer.find(port.link)
   const other = inner.find(port.inner)
   const assigned = [...inner.addresses(), ...inner.addresses6()]
-    .filter((one) => one.interface === port.inner && !one.cidr.startsWith('fe80:'))
+    .filter((address) => address.interface === port.inner && !address.cidr.startsWith('fe80:'))
     .map(({ cidr }) => cidr)
   const isNew = outerEnd === undefined || other?.mac !== port.mac || other.mtu !== mtu
   if (isNew) {

@@ -82,7 +82,7 @@ export function planRouters(
   identifierInUse: (router: string) => string | undefined = () => undefined,
 ): readonly BgpRouter[] {
   const all = placePorts(reader)
-  const local = all.filter((one) => one.host === host)
+  const local = all.filter((speaker) => speaker.host === host)
   return [...groupBy(local, ({ router }) => router.id).values()].flatMap((placed) => {
     const router = placed[0]?.router
     const ports = placed.map(({ port }) => port)

@@ -249,7 +249,10 @@ export class BgpSpeakers {
 
   /** Stops early when the scope ends, because work on a closed instance would open it again. */
   #forEachInstance(work: (instance: Instance) => unknown): Promise<void> {
-    return attemptAll(this.#instances.values(), (one) => this.#scope.signal.aborted || work(one))
+    return attemptAll(
+      this.#instances.values(),
+      (instance) => this.#scope.signal.aborted || work(instance),
+    )
   }
 
   #make(router: BgpRouter): Instance {

@@ -108,7 +108,7 @@ export function sourceOfDefaultRoute({ links }: ClusterDependencies): string | u
   const ofFamily = own.filter((cidr) => isIP(addressOf(cidr)) === isIP(addressOf(route.dst)))
   const { gateway } = route
   const cidr =
-    ofFamily.find((one) => gateway !== undefined && isWithin(gateway, one)) ?? ofFamily[0]
+    ofFamily.find((local) => gateway !== undefined && isWithin(gateway, local)) ?? ofFamily[0]
   return cidr && addressOf(cidr)
 }
 

@@ -186,7 +186,7 @@ export class ClusterController {
       if (member === undefined) return []
       const isVoter = !member.isLearner
       const isDown = isVoter && (this.#downMs(id) ?? 0) > this.#voterMs * limits.downShare
-      const current = records.host.find((one) => one.id === host)?.address ?? address
+      const current = records.host.find((record) => record.id === host)?.address ?? address
       return { id, host, address: current, isVoter, isDown }
     })
   }

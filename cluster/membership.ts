@@ -104,8 +104,8 @@ export function storeEndpoints(
   if (isCopy === true || isRefused === true) return noEndpoints
   const own = roster.members.some(({ host, isVoter }) => isVoter && host === hostId)
   const others = { ...roster, members: roster.members.filter(({ host }) => host !== hostId) }
-  return [...(own ? [address] : []), ...voterAddresses(others)].map((one) =>
-    endpointOf(one, ports.store),
+  return [...(own ? [address] : []), ...voterAddresses(others)].map((address) =>
+    endpointOf(address, ports.store),
   )
 }
 
@@ -132,7 +132,7 @@ export function knownAddresses(membership: ClusterMembership, hostId: string): r
   const { roster, peers = [] } = membership
   const members = roster.members.filter(({ host }) => host !== hostId)
   const all = [...voterAddresses({ ...roster, members }), ...peers, ...roster.contacts]
-  return [...new Set(all)].filter((one) => !addressesOf(membership).includes(one))
+  return [...new Set(all)].filter((address) => !addressesOf(membership).includes(address))
 }
 
 /** Returns the TLS files with which this host connects to etcd. */

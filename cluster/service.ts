@@ -104,7 +104,7 @@ export class ClusterService {
   }
 
   async #respond(request: IncomingMessage, caller: Caller): Promise<readonly [number, object]> {
-    const call = (Object.keys(calls) as Call[]).find((one) => request.url === `/${one}`)
+    const call = (Object.keys(calls) as Call[]).find((name) => request.url === `/${name}`)
     try {
       if (call === undefined) refuse('this host does not know the call; upgrade it')
       if (!(Number(request.headers['content-length']) <= limits.bodyBytes))

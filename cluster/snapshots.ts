@@ -105,7 +105,7 @@ export class SnapshotHistory {
 
   /** Returns the snapshots of a cluster, the newest first. */
   list(cluster: string): readonly Snapshot[] {
-    return this.#entries().filter((one) => one.cluster === cluster)
+    return this.#entries().filter((snapshot) => snapshot.cluster === cluster)
   }
 
   /** Returns the newest snapshot. Its time follows a step of the clock, so that its age stays true. */

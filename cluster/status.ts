@@ -113,7 +113,7 @@ function describeHost(
   id: string,
 ): ClusterHostStatus {
   const seat = seats.find(({ host }) => host === id)
-  const record = records?.host.find((one) => one.id === id)
+  const record = records?.host.find((record) => record.id === id)
   const { status } = seat ?? {}
   const isLocal = id === own.hostId
   // A replica that does not follow etcd lists the agents of an earlier time.

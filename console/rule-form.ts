@@ -96,7 +96,7 @@ interface Peers {
 
 function readPeer(text: string, topology: TopologyView): Peers {
   const [, type, name = text] = /^(group|network) (.+)$/.exec(text) ?? []
-  const isNamed = (one: { name: string }) => one.name === name
+  const isNamed = (object: { name: string }) => object.name === name
   const addressGroup = topology.addressGroups.find(isNamed)
   const isGroup =
     type !== 'network' && (addressGroup !== undefined || topology.groups.some(isNamed))
@@ -120,7 +120,8 @@ function readPeer(text: string, topology: TopologyView): Peers {
 
 function readSubnet(text: string, { containers }: TopologyView): string {
   const [address = '', length] = text.split('/')
-  const isIpv4 = /^\d+(\.\d+){3}$/.test(address) && address.split('.').every((one) => +one < 256)
+  const isIpv4 =
+    /^\d+(\.\d+){3}$/.test(address) && address.split('.').every((octet) => +octet < 256)
   if (isIpv4 || (address.includes(':') && URL.canParse(`http://[${address}]`)))
     return `${address}/${length ?? (isIpv4 ? 32 : 128)}`
   const problem = containers.some(({ name }) => name === text)

@@ -114,14 +114,14 @@ export function ConnectionTable({
         From: ({ client, src }) => <PeerName peer={client} address={src} />,
         To: (flow) => <ServerName flow={flow} />,
         Port: serviceText,
-        Verdict: (one) => (
+        Verdict: (flow) => (
           <>
-            <Badge tone={styleOf(one.verdict).tone}>
-              {styleOf(one.verdict).sign}
-              {verdictText(one)}
+            <Badge tone={styleOf(flow.verdict).tone}>
+              {styleOf(flow.verdict).sign}
+              {verdictText(flow)}
             </Badge>
-            {one.cause && <small>{`${one.cause}, on ${one.host}`}</small>}
-            {one.allowedBy && <small>by {one.allowedBy}</small>}
+            {flow.cause && <small>{`${flow.cause}, on ${flow.host}`}</small>}
+            {flow.allowedBy && <small>by {flow.allowedBy}</small>}
           </>
         ),
         Packets: ({ packets }) => packets.toLocaleString('en'),

@@ -86,7 +86,7 @@ export class Starter {
       pass: () => this.#pass(),
     })
     scope.addProblems('the start of containers', () =>
-      [...this.#down.values()].map((one) => this.#problemOf(one)),
+      [...this.#down.values()].map((container) => this.#problemOf(container)),
     )
   }
 
@@ -113,15 +113,16 @@ export class Starter {
     for (const { failed, sinceMs } of this.#down.values())
       if (this.#actionOf(failed) === 'report-briefly' && nowMs - sinceMs >= limits.reportMs)
         this.#decide(failed, 'ignore')
-    const due = [...this.#down.values()].filter((one) => this.#isDue(one))
-    await mapConcurrently(due, limits.concurrency, (one) => this.#start(one))
+    const due = [...this.#down.values()].filter((container) => this.#isDue(container))
+    await mapConcurrently(due, limits.concurrency, (container) => this.#start(container))
     if (failures.length > 0) throw failures[0]
     return this.#nextPassMs()
   }
 
   #nextPassMs(): number {
     const all = [...this.#down.values()]
-    if (this.#suspects.size > 0 || all.some((one) => this.#isPending(one))) return limits.waitingMs
+    if (this.#suspects.size > 0 || all.some((container) => this.#isPending(container)))
+      return limits.waitingMs
     const reported = all.filter(({ failed }) => this.#actionOf(failed) === 'report-briefly')
     const firstMs = reported.reduce((least, { sinceMs }) => Math.min(least, sinceMs), idle)
     return firstMs + limits.reportMs - this.#scope.clock.now()
@@ -132,7 +133,8 @@ export class Starter {
     this.#mustSearch = false
     try {
       const stopped = docker.isExpected() ? await docker.client.stopped() : []
-      for (const one of stopped) if (this.#mayUseDriver(one)) this.#suspects.add(one.id)
+      for (const container of stopped)
+        if (this.#mayUseDriver(container)) this.#suspects.add(container.id)
       for (const id of this.#decisions.ids) this.#suspects.add(id)
     } catch (error) {
       this.#mustSearch = true
@@ -172,7 +174,7 @@ export class Starter {
         if (this.#awaitsOwner(description)) this.#suspects.add(id)
       }),
     )
-    for (const one of ownersFirst(found)) await guarded(one.id, () => this.#judge(one))
+    for (const failed of ownersFirst(found)) await guarded(failed.id, () => this.#judge(failed))
     return failures
   }
 
@@ -280,13 +282,13 @@ function nextAction(
 
 /** Orders containers so that each follows the container whose network namespace it uses. */
 function ownersFirst(all: readonly FailedStart[]): readonly FailedStart[] {
-  const byId = new Map(all.map((one) => [one.id, one]))
+  const byId = new Map(all.map((failed) => [failed.id, failed]))
   const ordered: FailedStart[] = []
-  const add = (one: FailedStart | undefined) => {
-    if (one === undefined || !byId.delete(one.id)) return
-    add(valueAt(byId, one.owner))
-    ordered.push(one)
+  const add = (failed: FailedStart | undefined) => {
+    if (failed === undefined || !byId.delete(failed.id)) return
+    add(valueAt(byId, failed.owner))
+    ordered.push(failed)
   }
-  for (const one of all) add(one)
+  for (const failed of all) add(failed)
   return ordered
 }

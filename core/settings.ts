@@ -44,7 +44,7 @@ const dnsServers = z.preprocess(
   z
     .array(z.string({ error: 'must be a list of IP addresses' }))
     .refine(
-      (all) => all.length <= 3 && all.every((one) => isIP(one) !== 0),
+      (all) => all.length <= 3 && all.every((address) => isIP(address) !== 0),
       'must be up to three IP addresses, such as 10.0.0.2,10.0.0.3',
     )
     .refine((all) => !all.some(isDnsProxyAddress), 'must name servers other than the proxy itself'),

@@ -39,7 +39,7 @@ export class FlowMasks {
   }
 
   find(mask: FlowKey): FlowMask | undefined {
-    for (const one of this.#masks) if (equalKeys(one.mask, mask)) return one
+    for (const known of this.#masks) if (equalKeys(known.mask, mask)) return known
     return undefined
   }
 

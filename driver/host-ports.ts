@@ -69,7 +69,7 @@ export class HostPorts {
       if (typeof held === 'string') {
         // A host without IPv6 has no IPv6 ports to reserve.
         if (socketAddress.address === everyIpv6 && held !== reasons.EADDRINUSE) continue
-        for (const one of taken) this.#release(one)
+        for (const key of taken) this.#release(key)
         const { protocol, address, port } = socketAddress
         const where = address.includes(':') ? `6 [${address}]` : `4 ${address}`
         return `listen ${protocol}${where}:${port}: bind: ${held}`
@@ -85,7 +85,9 @@ export class HostPorts {
 
   /** Releases every port that the given mappings do not need. */
   retainOnly(published: readonly PortMapping[]): void {
-    const needed = new Set(published.flatMap((one) => socketAddressesOf(one).map(keyOf)))
+    const needed = new Set(
+      published.flatMap((publication) => socketAddressesOf(publication).map(keyOf)),
+    )
     for (const key of this.#held.keys()) if (!needed.has(key)) this.#release(key)
   }
 

@@ -39,7 +39,7 @@ import {
 } from './packet-context.ts'
 import { type ParkedPacket, Parking, type Resolution } from './parking.ts'
 import { Widening } from './prepare/widen.ts'
-import { RefusalFloods } from './refusal-floods.ts'
+import { RejectionFloods } from './rejection-floods.ts'
 import { frameWith, ReplyCheck } from './reply-check.ts'
 import { isReplyEffect, Responder } from './responder.ts'
 import { StateWaiting } from './state-wait.ts'
@@ -52,7 +52,7 @@ export const limits = {
   /** The number of queued follow-up packets. */
   queued: 1024,
   /** The lifetime of the drop flow for packets whose replies are rate-limited. */
-  refusedMs: 1_000,
+  rateLimitedMs: 1_000,
 } as const
 
 /** The result of a simulation. With `await`, the packet must wait for flow state. */
@@ -64,7 +64,7 @@ export class Delivery {
   readonly waiting = new StateWaiting()
   readonly denials: Denials
   readonly tls: Inspector
-  readonly floods = new RefusalFloods()
+  readonly floods = new RejectionFloods()
   readonly #dependencies: DeliveryDependencies
   readonly #responder = new Responder()
   readonly #queue: (() => void)[] = []
@@ -377,7 +377,7 @@ export class Delivery {
       const isRateLimited = this.#sendReplies({ ...current, installable: false })
       // While errors are rate-limited, the kernel drops only the oversized packets.
       if (isRateLimited && current.installable && !sim.context.unkeyed) {
-        const endsMs = now() + limits.refusedMs
+        const endsMs = now() + limits.rateLimitedMs
         const { key } = current
         this.#dependencies.flows.install({ key, ...flow, actions, sources: noSources, endsMs })
       }
@@ -477,14 +477,14 @@ export class Delivery {
         if (!current.generated) noted ??= this.denials.note(current.key, sim, now(), effect.reason)
       }
       const reply = this.#responder.reply(effect, this.#untranslated(current, effect.port), now())
-      if (reply.kind === 'refused') isRateLimited = true
+      if (reply.kind === 'rateLimited') isRateLimited = true
       if (reply.kind !== 'frame') continue
       if (effect.kind === 'dhcp') this.#sendPastChains(effect.port, reply.frame)
       else this.send(effect.port.id, reply.frame)
     }
     // A temporary flow lets the kernel absorb a storm of packets that get no reply.
     if (isRateLimited && current.installable && !sim.context.unkeyed) {
-      const flow = this.#install(current.key, actions, now() + limits.refusedMs)
+      const flow = this.#install(current.key, actions, now() + limits.rateLimitedMs)
       if (noted !== undefined) this.denials.follow(noted, flow)
     }
     for (const list of branches(actions))

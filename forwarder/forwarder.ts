@@ -476,7 +476,9 @@ export class Forwarder {
     const ports = this.#vports.size + this.#unknown.size + this.topology.vteps.size
     const isIdle = this.#flows.table.size + kept + ports + this.#gratuitousArp.size === 0
     const tickMs = isIdle ? Number.POSITIVE_INFINITY : this.#nextTickMs
-    const waiting = [this.#delivery, this.#states, this.#probes].map((one) => one.nextMs())
+    const waiting = [this.#delivery, this.#states, this.#probes].map((component) =>
+      component.nextMs(),
+    )
     const nextMs = Math.min(tickMs, ...waiting)
     return Math.max(0, nextMs - this.#now())
   }
@@ -517,7 +519,8 @@ export class Forwarder {
     const host = sender === undefined ? receiver : receiver === undefined ? sender : undefined
     return {
       ...trip,
-      path: host === undefined ? undefined : this.#probes.status().find((one) => one.host === host),
+      path:
+        host === undefined ? undefined : this.#probes.status().find((path) => path.host === host),
     }
   }
 

@@ -83,7 +83,7 @@ export class HealthChecks {
     nowMs: number,
   ): void {
     this.#known = monitored
-    const wanted = new Map(monitored.map((one) => [one.member.id, one]))
+    const wanted = new Map(monitored.map((target) => [target.member.id, target]))
     for (const [id, probe] of this.#probes) {
       if (wanted.has(id)) continue
       this.#probes.delete(id)

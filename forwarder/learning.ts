@@ -117,7 +117,9 @@ export class Learning {
   sweep(nowMs: number): Tag[] {
     const tags: Tag[] = []
     this.#macs.sweep(limits.entriesPerSweep, (entry) => this.#keepsMac(entry, nowMs, tags))
-    this.#neighbors.sweep(limits.entriesPerSweep, (one) => this.#keepsNeighbor(one, nowMs, tags))
+    this.#neighbors.sweep(limits.entriesPerSweep, (neighbor) =>
+      this.#keepsNeighbor(neighbor, nowMs, tags),
+    )
     return tags
   }
 
@@ -147,7 +149,7 @@ export class Learning {
       case 'icmp6Error':
       case 'echo':
       case 'icmpError':
-      case 'refusal':
+      case 'rejection':
       case 'addState':
       case 'useState':
       case 'stick':

@@ -35,7 +35,14 @@ export const limits = {
 type ReplyEffect = Extract<
   Effect,
   {
-    kind: 'echo' | 'icmpError' | 'icmp6Error' | 'refusal' | 'dhcp' | 'advertise' | 'advertiseRouter'
+    kind:
+      | 'echo'
+      | 'icmpError'
+      | 'icmp6Error'
+      | 'rejection'
+      | 'dhcp'
+      | 'advertise'
+      | 'advertiseRouter'
   }
 >
 
@@ -45,7 +52,7 @@ export function isReplyEffect(effect: Effect): effect is ReplyEffect {
     case 'echo':
     case 'icmpError':
     case 'icmp6Error':
-    case 'refusal':
+    case 'rejection':
     case 'dhcp':
     case 'advertise':
     case 'advertiseRouter':
@@ -55,10 +62,10 @@ export function isReplyEffect(effect: Effect): effect is ReplyEffect {
   }
 }
 
-/** The result of building a reply: a frame, `refused` by the rate limit, or `none` if no reply applies. */
+/** The result of building a reply: a frame, `rateLimited`, or `none` if no reply applies. */
 export type Reply =
   | { readonly kind: 'frame'; readonly frame: Uint8Array }
-  | { readonly kind: 'refused' }
+  | { readonly kind: 'rateLimited' }
   | { readonly kind: 'none' }
 
 /** The counters of generated packets. */
@@ -122,17 +129,17 @@ export class Responder {
     if (effect.kind === 'advertise') return this.#advertise(effect, packet)
     if (!this.#bucket(effect.port, nowMs).take(nowMs)) {
       this.#icmpErrorsHeld++
-      return { kind: 'refused' }
+      return { kind: 'rateLimited' }
     }
     if (effect.kind === 'advertiseRouter') return this.#advertiseRouter(effect, packet)
     const received = packetAt(packet, effect.changes)
-    if (effect.kind === 'refusal') {
+    if (effect.kind === 'rejection') {
       const { mtu } = effect
-      const refusal = mtu === 0 ? buildRejection(received) : buildTooBig(received, mtu)
-      if (refusal === undefined) return { kind: 'none' }
+      const rejection = mtu === 0 ? buildRejection(received) : buildTooBig(received, mtu)
+      if (rejection === undefined) return { kind: 'none' }
       if (mtu === 0) this.#refusals++
       else this.#icmpErrors++
-      return { kind: 'frame', frame: refusal }
+      return { kind: 'frame', frame: rejection }
     }
     const frame = buildError(received, effect)
     if (frame === undefined) return { kind: 'none' }
@@ -194,7 +201,7 @@ export class Responder {
     }
     if (!bucket.take(nowMs)) {
       this.#dhcpHeld++
-      return { kind: 'refused' }
+      return { kind: 'rateLimited' }
     }
     const request = packetAt(packet, changes)
     const frame =

@@ -43,7 +43,7 @@ export class StateWaiting {
   release(tags: readonly Tag[]): readonly ParkedPacket[] {
     if (this.#waiting.length === 0 || tags.length === 0) return none
     const changed = new Set(tags)
-    return this.#take((one) => one.tags.some((tag) => changed.has(tag)))
+    return this.#take((waiting) => waiting.tags.some((tag) => changed.has(tag)))
   }
 
   /** Releases all packets. */
@@ -67,9 +67,9 @@ export class StateWaiting {
     return next
   }
 
-  #take(isMeant: (one: Waiting) => boolean): readonly ParkedPacket[] {
+  #take(isMeant: (waiting: Waiting) => boolean): readonly ParkedPacket[] {
     const taken = this.#waiting.filter(isMeant)
-    if (taken.length > 0) this.#waiting = this.#waiting.filter((one) => !isMeant(one))
+    if (taken.length > 0) this.#waiting = this.#waiting.filter((waiting) => !isMeant(waiting))
     this.#released += taken.length
     return taken.map(({ packet }) => packet)
   }

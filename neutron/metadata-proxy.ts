@@ -87,7 +87,7 @@ function identify(
   const instance = `${given?.device_id ?? ''}`
   const project = `${given?.project_id ?? ''}`
   // A port's owner can set the device id to any text.
-  if (address === undefined || ![instance, project].every((one) => /^[\w-]+$/.test(one)))
+  if (address === undefined || ![instance, project].every((id) => /^[\w-]+$/.test(id)))
     return undefined
   return {
     'X-Instance-ID': instance,

@@ -60,7 +60,7 @@ export function collectStatusReport(reader: Reader): StatusReport {
 function activityOf(reader: Reader): (record: NeutronRecord) => boolean | undefined {
   const trunks = reader.list('neutron').flatMap((record) => objectOf('trunks', record) ?? [])
   const parents = new Map(
-    trunks.flatMap((trunk) => trunk.sub_ports.map((one) => [one.port_id, trunk.port_id])),
+    trunks.flatMap((trunk) => trunk.sub_ports.map((subport) => [subport.port_id, trunk.port_id])),
   )
   const isUp = (port: string) => reader.get('port', port)?.adminUp === true
   const isPlugged = (port: string) => {

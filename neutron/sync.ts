@@ -112,8 +112,12 @@ export class NeutronSync {
    * the list is not deleted here; the plugin requests it from Neutron first.
    */
   compare(revisions: Revisions): readonly Difference[] {
-    const stored = this.#store.list('neutron').filter((one) => one.given && revisions[one.resource])
-    const gone = stored.filter((one) => revisions[one.resource]?.[neutronIdOf(one)] === undefined)
+    const stored = this.#store
+      .list('neutron')
+      .filter((record) => record.given && revisions[record.resource])
+    const gone = stored.filter(
+      (record) => revisions[record.resource]?.[neutronIdOf(record)] === undefined,
+    )
     const source = revisions.loadbalancers === undefined ? 'neutron' : 'octavia'
     const cause = { code: 'openstack-objects-missing' } as const
     const mayDelete = this.#deletionGuard.allows(source, {
@@ -124,7 +128,11 @@ export class NeutronSync {
     const rank = ({ resource }: NeutronRecord) => neutronResources.indexOf(resource)
     const removed = (mayDelete ? gone : [])
       .sort((a, b) => rank(b) - rank(a))
-      .map((one) => ({ resource: one.resource, id: neutronIdOf(one), replaces: one.revision }))
+      .map((record) => ({
+        resource: record.resource,
+        id: neutronIdOf(record),
+        replaces: record.revision,
+      }))
     const changed = neutronResources.flatMap((resource) =>
       Object.entries(revisions[resource] ?? {}).flatMap(([id, revision]) => {
         const record = this.#store.get('neutron', recordId(resource, id))
@@ -155,8 +163,8 @@ export class NeutronSync {
     if (this.#isVerified) return
     this.#isVerified = true
     const records = this.#store.list('neutron')
-    const ids = neutronResources.flatMap((one) =>
-      records.filter(({ resource }) => resource === one).map(({ id }) => id),
+    const ids = neutronResources.flatMap((kind) =>
+      records.filter(({ resource }) => resource === kind).map(({ id }) => id),
     )
     this.#noteRepair('translated again', [...(await this.#write(ids))])
   }
@@ -166,8 +174,8 @@ export class NeutronSync {
     const changed = new Set<string>()
     const batches = batchesOf(work, limits.batch)
     for (let batch = batches.shift(); batch !== undefined; batch = batches.shift()) {
-      const ids = batch.map((one) =>
-        typeof one === 'string' ? one : recordId(one.resource, one.id),
+      const ids = batch.map((item) =>
+        typeof item === 'string' ? item : recordId(item.resource, item.id),
       )
       try {
         const { writer, left } = await this.#commit(batch)
@@ -198,9 +206,9 @@ export class NeutronSync {
         draft,
         // Read from the replica, so that the start of an agent does not conflict with this transaction.
         isReadByAll(this.#store, fullIpv6Format),
-        batch.filter((one) => typeof one === 'string'),
+        batch.filter((item) => typeof item === 'string'),
       )
-      for (const one of batch) if (typeof one !== 'string') writer.take(one, now)
+      for (const item of batch) if (typeof item !== 'string') writer.take(item, now)
       return { writer, left: writer.finish() }
     })
     return value

@@ -45,7 +45,9 @@ function requireExternals(code: string): string {
       const module = id.startsWith('"node:')
         ? `process.getBuiltinModule(${id})`
         : `process.getBuiltinModule("node:module").createRequire(import.meta.url)(${id})`
-      const patterns = [whole, names?.replaceAll(' as ', ': ')].filter((one) => one !== undefined)
+      const patterns = [whole, names?.replaceAll(' as ', ': ')].filter(
+        (binding) => binding !== undefined,
+      )
       return patterns.map((pattern) => `const ${pattern} = ${module};`).join(' ')
     },
   )
@@ -55,7 +57,7 @@ function requireExternals(code: string): string {
 function toAscii(code: string): string {
   return code.replace(
     /[^\n -~\t]/g,
-    (one) => `\\u${one.charCodeAt(0).toString(16).padStart(4, '0')}`,
+    (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`,
   )
 }
 
@@ -129,7 +131,10 @@ function describePackages(modules: readonly string[]): void {
   })
   const licenses = [...new Set(packages.map(({ text }) => text))].join(`\n\n${'-'.repeat(72)}\n\n`)
   writeFileSync(join(bundled, 'LICENSES.txt'), `${licenses}\n`)
-  writeFileSync(join(bundled, 'packages.json'), JSON.stringify(packages.map((one) => one.about)))
+  writeFileSync(
+    join(bundled, 'packages.json'),
+    JSON.stringify(packages.map((bundled) => bundled.about)),
+  )
 }
 
 await runAsProgram(import.meta.url, async () => {

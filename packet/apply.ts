@@ -258,8 +258,10 @@ function advertise(packet: Bytes, action: Extract<Action, { kind: 'advertise' }>
     readU32(packet, at.length) === solicitationWords.length &&
     readU16(packet, at.type) === solicitationWords.type &&
     readU16(packet, at.option) === solicitationWords.option &&
-    wordsOf6(action.target).every((one, index) => readU32(packet, at.target + 4 * index) === one) &&
-    packet.subarray(at.mac).every((one, index) => packet[6 + index] === one)
+    wordsOf6(action.target).every(
+      (word, index) => readU32(packet, at.target + 4 * index) === word,
+    ) &&
+    packet.subarray(at.mac).every((byte, index) => packet[6 + index] === byte)
   if (!isExpected) return false
   const set = (offset: number, value: number) =>
     setWord(packet, offset, value, [{ at: at.checksum, optional: false }])

@@ -178,7 +178,7 @@ function bytesOf(text: string): Uint8Array {
 }
 
 function encodeAddresses(text: string, countMax: number): Uint8Array | undefined {
-  const addresses = text.split(',').map((one) => parseIp(one.trim()))
+  const addresses = text.split(',').map((part) => parseIp(part.trim()))
   if (addresses.length > countMax) return undefined
   const value = new Uint8Array(4 * addresses.length)
   const view = new DataView(value.buffer)
@@ -191,7 +191,9 @@ function encodeAddresses(text: string, countMax: number): Uint8Array | undefined
 
 /** An address may be in brackets, as dnsmasq requires. */
 function encodeAddresses6(text: string): Uint8Array | undefined {
-  const addresses = text.split(',').map((one) => parseIpv6(one.trim().replace(/^\[(.*)\]$/, '$1')))
+  const addresses = text
+    .split(',')
+    .map((part) => parseIpv6(part.trim().replace(/^\[(.*)\]$/, '$1')))
   const value = new Uint8Array(16 * addresses.length)
   const writer = new Writer(value)
   for (const address of addresses) {
@@ -210,7 +212,7 @@ function encodeNumber(text: string, size: number): Uint8Array | undefined {
 /** RFC 1035 section 3.1, without pointers. */
 function encodeDomains(text: string): Uint8Array | undefined {
   const bytes: number[] = []
-  for (const domain of text.split(',').map((one) => one.trim())) {
+  for (const domain of text.split(',').map((part) => part.trim())) {
     for (const label of domain.split('.')) {
       if (!/^[0-9a-z_-]{1,63}$/i.test(label)) return undefined
       bytes.push(label.length, ...bytesOf(label))

@@ -194,7 +194,9 @@ function reply(
   yourAddress: number,
   options: readonly DhcpOption[],
 ): Dhcp {
-  const configured = options.filter(({ code }) => !lease.extra.some((one) => one.code === code))
+  const configured = options.filter(
+    ({ code }) => !lease.extra.some((option) => option.code === code),
+  )
   return {
     ...base(request),
     yourAddress,

@@ -144,10 +144,10 @@ function bodyOf({ type, options }: Message, lease: Dhcp6Lease): readonly Uint8Ar
     .map(({ code, value }) => option(code, value))
   if (type === types.informationRequest) return settings
   return [
-    ...all(codes.addresses).map((one, at) =>
-      at === 0 ? assignment(one, lease) : association(one, 0, status(statuses.noAddresses)),
+    ...all(codes.addresses).map((option, at) =>
+      at === 0 ? assignment(option, lease) : association(option, 0, status(statuses.noAddresses)),
     ),
-    ...all(codes.prefixes).map((one) => association(one, 0, status(statuses.noPrefixes))),
+    ...all(codes.prefixes).map((option) => association(option, 0, status(statuses.noPrefixes))),
     ...settings,
   ]
 }

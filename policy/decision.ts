@@ -74,12 +74,12 @@ export function findUnopened(
   const cidrs = hostCidrsOf(reader, endpoint.host)
   const locality = localityOf(reader, cidrs, dst)
   const found = entriesOf(policyInForce(reader, endpoint), 'egress').flatMap(
-    (one): Unopened | [] => {
-      const { peer } = one
-      if (peer.kind !== 'dns' || !coversService(one, protocol.replace('v6', ''), port)) return []
+    (listed): Unopened | [] => {
+      const { peer } = listed
+      if (peer.kind !== 'dns' || !coversService(listed, protocol.replace('v6', ''), port)) return []
       const name = [...names, ...expired].find((candidate) => matchesName(peer.name, candidate))
       if (name === undefined) return []
-      const entry = formatEntry(one)
+      const entry = formatEntry(listed)
       if (mayOpen(peer.name, dst, locality))
         return { entry, why: 'early', ...(!names.includes(name) && { expired: name }) }
       return {

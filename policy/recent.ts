@@ -74,7 +74,7 @@ export class RecentContainers {
     const current = this.#lookups.namesOf(endpoint, address)
     if (current.length > 0 || this.reader.get('endpoint', endpoint) !== undefined) return current
     const kept = this.#resolved.peek(endpoint) ?? []
-    return kept.flatMap((one) => (one.address === address ? one.name : []))
+    return kept.flatMap((resolved) => (resolved.address === address ? resolved.name : []))
   }
 
   /** Returns the DNS names for which an address was allowed until it expired. */

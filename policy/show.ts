@@ -80,7 +80,7 @@ export function listPolicies(
       describeList(dependencies, { endpoint, network, owners: around }, direction)
     const container = displayName(id, names)
     const facts = {
-      networkName: (one: string) => names.get(one),
+      networkName: (id: string) => names.get(id),
       extraHosts: configs.get(id)?.extraHosts,
       exposed: configs.get(id)?.exposed,
       serviceOf: (other: Endpoint) => selector.serviceOf(other),
@@ -195,7 +195,7 @@ function ownersAround(
   return new Map(
     networksAround(reader, network)
       .flatMap(({ id }) => referrers(reader, 'endpoint', 'network', id))
-      .flatMap((one) => addressesOfEndpoint(one).map((at) => [at, displayName(one.id, names)])),
+      .flatMap((peer) => addressesOfEndpoint(peer).map((at) => [at, displayName(peer.id, names)])),
   )
 }
 
@@ -219,7 +219,9 @@ function matchesOf(dependencies: ShowDependencies, place: Place, peer: Peer): Ma
       return { address, ...(name !== undefined && { name }) }
     })
   if (peer.kind === 'host') {
-    const gateways = [...network.subnets, ...network.subnets6].flatMap((one) => one.gateway ?? [])
+    const gateways = [...network.subnets, ...network.subnets6].flatMap(
+      (subnet) => subnet.gateway ?? [],
+    )
     const addresses = [...gateways.map(addressOf), ...membersOf(hostGroupId(endpoint.host))]
     return [...new Set(addresses)].map((address) => ({ address }))
   }

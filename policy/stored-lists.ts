@@ -139,10 +139,10 @@ function entriesAfter(before: readonly string[], { operation, name, entries }: L
   if (operation === 'set') return [...entries]
   if (operation === 'add') return [...new Set([...before, ...entries])]
   const missing = entries.find((entry) => !before.includes(entry))
-  if (missing === undefined) return before.filter((one) => !entries.includes(one))
+  if (missing === undefined) return before.filter((entry) => !entries.includes(entry))
   // A user who believes that an entry is gone is worse off than one who sees an error.
   const similar =
-    before.find((one) => one.startsWith(`${missing}:`) || one.startsWith(`${missing}/`)) ??
+    before.find((entry) => entry.startsWith(`${missing}:`) || entry.startsWith(`${missing}/`)) ??
     closest(missing, before)
   const hint = similar ? `did you mean ${similar}?` : `midonet policy ls ${name} lists its entries`
   const subject = jobOfNetwork(name) === undefined ? `the list ${name}` : "the job's own list"
@@ -207,7 +207,7 @@ function describe(
   ]
   // A container has an endpoint on each of its networks.
   const users = new Map(
-    all.map((one) => [`${one.kind} ${one.name} ${one.host} ${one.direction}`, one]),
+    all.map((user) => [`${user.kind} ${user.name} ${user.host} ${user.direction}`, user]),
   )
   return {
     name,
@@ -219,7 +219,9 @@ function describe(
 function inUse({ name, users }: StoredList): ApiError {
   const texts = [
     ...new Set(
-      users.map((one) => `${one.kind === 'host' ? 'the default of host' : one.kind} ${one.name}`),
+      users.map(
+        (user) => `${user.kind === 'host' ? 'the default of host' : user.kind} ${user.name}`,
+      ),
     ),
   ]
   const more = andMore(Math.max(0, texts.length - limits.usersShown))

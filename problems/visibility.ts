@@ -63,7 +63,7 @@ export function delayMsOf(code: ProblemCode): number {
 
 /** Returns whether a problem is a consequence of one of the present problems. */
 export function isSuppressed(code: ProblemCode, present: ReadonlySet<ProblemCode>): boolean {
-  const cause = soleCauses.find((one) => present.has(one))
+  const cause = soleCauses.find((cause) => present.has(cause))
   if (cause !== undefined) return code !== cause
-  return visibilities[code]?.suppressedBy?.some((one) => present.has(one)) ?? false
+  return visibilities[code]?.suppressedBy?.some((cause) => present.has(cause)) ?? false
 }

@@ -119,10 +119,10 @@ export class Health {
       .filter(({ problem, sinceMs, lastMs }) => lastMs - sinceMs >= delayMsOf(problem.code))
     const codes = new Set(persistent.map(({ problem }) => problem.code))
     const shown: Problem[] = []
-    for (const one of persistent) {
-      if (!isSuppressed(one.problem.code, codes)) shown.push(one.problem)
+    for (const observed of persistent) {
+      if (!isSuppressed(observed.problem.code, codes)) shown.push(observed.problem)
       // A consequence shows only if it is observed again after its cause has ended.
-      else if (delayMsOf(one.problem.code) > 0) one.sinceMs = this.#clock.now()
+      else if (delayMsOf(observed.problem.code) > 0) observed.sinceMs = this.#clock.now()
     }
     return shown.sort(compareProblems)
   }

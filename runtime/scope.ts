@@ -202,7 +202,7 @@ export class Scope {
   }
 
   #children(): readonly Scope[] {
-    return [...this.#closes].filter((one) => one instanceof Scope)
+    return [...this.#closes].filter((child) => child instanceof Scope)
   }
 
   async #drain(fail: (error: unknown) => void): Promise<void> {

@@ -73,7 +73,7 @@ export function putGroup(draft: Draft, wanted: AddressGroup): void {
   const before = new Set(existing && applyDeltas(existing.addresses, deltas))
   const after = new Set(wanted.addresses)
   const added = wanted.addresses.filter((address) => !before.has(address))
-  const removed = [...before].filter((one) => !after.has(one))
+  const removed = [...before].filter((address) => !after.has(address))
   if (existing === undefined || added.length + removed.length > limits.short) {
     for (const { id } of deltas) draft.delete('groupedAddress', id)
     draft.put('addressGroup', wanted)

@@ -126,7 +126,7 @@ export function releasePool(draft: Draft, id: string, host?: string): void {
   }
   // Docker may release a pool before it deletes the network. If two hosts do that at once, the gateway can have
   // passed to the host that has already released it.
-  const isCounted = networksOverlapping(draft, pool.subnet).some((one) => one.host === host)
+  const isCounted = networksOverlapping(draft, pool.subnet).some((network) => network.host === host)
   const isOfOther = (address: Address) =>
     host !== undefined && (address.host ?? host) !== host && !(address.gateway && isCounted)
   if (!referrers(draft, 'address', 'pool', id).some(isOfOther)) deletePool(draft, id)
@@ -176,7 +176,7 @@ function sharedGateway(draft: Draft, pool: Pool, request: AddressRequest): Addre
   const existing =
     request.address === undefined
       ? referrers(draft, 'address', 'pool', pool.id).find(
-          (one) => one.gateway && one.host !== request.host,
+          (address) => address.gateway && address.host !== request.host,
         )
       : draft.get('address', addressId(pool.id, request.address))
   const isShared = existing?.gateway === true && existing.host !== request.host
@@ -200,7 +200,7 @@ function successorOf(draft: Draft, { pool, address, host: owner }: Address): str
   const gateway = `${address}/${draft.get('pool', pool)?.subnet.split('/')[1]}`
   const users = networksOverlapping(draft, gateway).filter(
     ({ host, subnets, subnets6 }) =>
-      host !== undefined && [...subnets, ...subnets6].some((one) => one.gateway === gateway),
+      host !== undefined && [...subnets, ...subnets6].some((subnet) => subnet.gateway === gateway),
   )
   // Docker may release the gateway before it deletes its network, so the networks of other hosts come first.
   return (users.find(({ host }) => host !== owner) ?? users[0])?.host
@@ -240,8 +240,8 @@ function chooseSubnet(
   const taken = [...others.map(subnetOf), ...avoid.flatMap((text) => parseBlock(text) ?? [])]
   taken.sort((a, b) => (a.first < b.first ? -1 : 1))
   const choices = [
-    ...(host === undefined ? [] : spread.map((one) => ({ ...one, host }))),
-    ...defaults.map((one) => ({ ...one, host: undefined })),
+    ...(host === undefined ? [] : spread.map((range) => ({ ...range, host }))),
+    ...defaults.map((range) => ({ ...range, host: undefined })),
   ]
   for (const choice of choices) {
     const within = parseBlock(choice.within)

@@ -35,7 +35,7 @@ export function networksNamed(
     networks.filter(({ options }) => options[networkNameKey] === name),
     networks.filter(({ id, swarm }) => inDocker.has(id) && swarm !== true),
   ].find(({ length }) => length > 0)
-  const used = new Set(found?.map((one) => one.bridge))
+  const used = new Set(found?.map((network) => network.bridge))
   return networks.filter((network) => used.has(network.bridge))
 }
 

@@ -107,8 +107,8 @@ export function chooseBlocks(zone: ZoneShares, wish: BlockRequest): readonly Spa
  */
 function freePorts({ host, shares, reserves }: ZoneShares, { range, avoided }: BlockRequest) {
   const reserved = reserves.flatMap(({ blocks }) => blocks)
-  const keptLocally = shares.flatMap((one) => (one.host === host ? one.kept : []))
-  const keptRemotely = shares.flatMap((one) => (one.host === host ? [] : one.kept))
+  const keptLocally = shares.flatMap((share) => (share.host === host ? share.kept : []))
+  const keptRemotely = shares.flatMap((share) => (share.host === host ? [] : share.kept))
   const taken = [...avoided, ...shares.flatMap(({ blocks }) => blocks)]
   const all = without(
     [range],

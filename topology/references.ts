@@ -281,9 +281,9 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
         },
       ]
     case 'hostKey':
-      return [value.publicKey, value.address].map((one) => ({
-        mark: `host key ${one}`,
-        problem: `${one} belongs to the WireGuard interface of another host; run midonet status on both`,
+      return [value.publicKey, value.address].map((unique) => ({
+        mark: `host key ${unique}`,
+        problem: `${unique} belongs to the WireGuard interface of another host; run midonet status on both`,
       }))
     case 'port':
       return value.kind === 'bridge' ? staticEntryClaims(value) : []
@@ -292,9 +292,9 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
       return [{ mark: `rule ${value.chain} ${value.position}`, problem }]
     }
     case 'dhcpHost':
-      return [value.mac, canonicalAddress(value.address)].map((one) => ({
-        mark: `dhcp ${value.subnet} ${one}`,
-        problem: `${one} is already in use in dhcpSubnet ${value.subnet}; choose another value`,
+      return [value.mac, canonicalAddress(value.address)].map((unique) => ({
+        mark: `dhcp ${value.subnet} ${unique}`,
+        problem: `${unique} is already in use in dhcpSubnet ${value.subnet}; choose another value`,
       }))
     case 'host':
     case 'removedHost':

@@ -36,7 +36,7 @@ export function networksOverlapping(reader: Reader, subnet: string): Network[] {
   return overlapMarks('network', subnet)
     .flatMap((mark) => marked(reader, 'network', mark))
     .filter(({ subnets, subnets6 }) =>
-      [...subnets, ...subnets6].some((one) => cidrsOverlap(one.subnet, subnet)),
+      [...subnets, ...subnets6].some((range) => cidrsOverlap(range.subnet, subnet)),
     )
 }
 

@@ -110,6 +110,6 @@ export function withoutDevice(condition: Condition, gone: Device): Condition | u
   return fragments === undefined ? {} : { fragments }
 }
 
-function isSame(one: Device | undefined, other: Device): boolean {
-  return one?.kind === other.kind && one.id === other.id
+function isSame(device: Device | undefined, other: Device): boolean {
+  return device?.kind === other.kind && device.id === other.id
 }

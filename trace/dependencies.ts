@@ -138,7 +138,7 @@ function routeInContainer(
   if (decision?.kind !== 'unicast') return decision && { kind: decision.kind }
   const { link, source } = decision
   const via = [endpoint, ...siblingsOf(reader, endpoint)].find(
-    (one) => indexOf(one) === link.peerIndex,
+    (attachment) => indexOf(attachment) === link.peerIndex,
   )
   return via === undefined || link.kind !== 'veth'
     ? { kind: 'foreign', interface: link.name }

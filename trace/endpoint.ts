@@ -65,7 +65,7 @@ function endsOfAlias(
   if (role === 'source' && note !== undefined) throw new TracePacketError(note)
   // The source decides which of several destinations is meant, but nothing decides between sources.
   const bridgeOf = ({ network }: Endpoint) => reader.get('network', network)?.bridge
-  const isOneService = [...groupBy(found, (one) => bridgeOf(one) ?? '').values()].some(
+  const isOneService = [...groupBy(found, (match) => bridgeOf(match) ?? '').values()].some(
     ({ length }) => length === containers.length,
   )
   if (role === 'destination' || isOneService || found.length === 0) return found.map(endOf)
@@ -161,7 +161,7 @@ export function unknownName(
   const all = [...selector.suggestions(), ...reader.list('vip').flatMap((vip) => vip.name ?? [])]
   const kind = selector.find(name, ['network', 'project'])?.kind
   if (kind) return new TracePacketError(`${name} is a ${kind}; specify one of its containers`)
-  const suggestion = closest(name, [...all.filter((one) => one !== name), 'outside', 'host'])
+  const suggestion = closest(name, [...all.filter((other) => other !== name), 'outside', 'host'])
   const remedy =
     dnsNameOf(name) === undefined
       ? 'midonet ps lists the containers'

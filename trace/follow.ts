@@ -223,7 +223,7 @@ function checkReply(
   // The traced reply is not the real one if the container sends it through an unknown interface.
   if (
     path.unchecked.some(
-      (one) => one.code.startsWith('container-') && 'port' in one && one.port === trip.receiver,
+      (gap) => gap.code.startsWith('container-') && 'port' in gap && gap.port === trip.receiver,
     )
   )
     return path

@@ -17,7 +17,7 @@ export function choiceNotes(
 ): readonly string[] {
   const hostOf = ({ host }: Endpoint) => reader.get('host', host)?.name ?? host
   const withAddress = (all: readonly Endpoint[], address: string) =>
-    all.filter((one) => addressesOfEndpoint(one).includes(address))
+    all.filter((endpoint) => addressesOfEndpoint(endpoint).includes(address))
   const sources = withAddress(clients, packet.src)
   const source = sources.find(({ id }) => start?.kind === 'port' && id === start.port) ?? sources[0]
   // Separate networks on several hosts may have the same addresses.

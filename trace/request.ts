@@ -143,7 +143,7 @@ function findDnsName(
   const isOneContainer = new Set(clients.map(({ id }) => names.get(id))).size === 1
   const addresses = (isOneContainer ? clients : [])
     .flatMap(({ id }) => lookups?.resolvedBy(id) ?? [])
-    .filter((one) => one.name === name)
+    .filter((resolved) => resolved.name === name)
     .toSorted((a, b) => b.expiresMs - a.expiresMs)
     .map(({ address }) => address)
   const isAssumed = addresses.length === 0
@@ -268,7 +268,7 @@ function addressesOfHost(
   const all = [
     ...routed,
     ...tunnels,
-    ...listed.filter((one) => !isLoopback(one) && !one.startsWith('fe80:')),
+    ...listed.filter((address) => !isLoopback(address) && !address.startsWith('fe80:')),
   ]
   if (mappings.length === 0) return all
   const served = mappings.flatMap(({ protocol, hostAddress = everyAddress, address, address6 }) => {
@@ -359,7 +359,7 @@ function startAtPort(
       )
     case 'endpoint': {
       const own = addressesOfEndpoint(route.endpoint).find(
-        (one) => isIpv6(one) === isIpv6(sent.dst),
+        (address) => isIpv6(address) === isIpv6(sent.dst),
       )
       const src = isBound ? sent.src : (route.source ?? own ?? sent.src)
       return startAt(route.endpoint.id, { ...sent, src })

@@ -169,7 +169,7 @@ export function verdictText(
     case 'handled-by-router':
       return `${from} can reach ${to}${verdict.reason === undefined ? '' : `: ${reasonText(verdict.reason)}`}`
     case 'partly-checked': {
-      const parts = new Set(verdict.unchecked.map((one) => uncheckedText(one, names)))
+      const parts = new Set(verdict.unchecked.map((gap) => uncheckedText(gap, names)))
       return `${from} to ${to} is allowed as far as it was checked: ${[...parts].join('; ')}`
     }
     case 'some-members-fail': {

@@ -147,7 +147,7 @@ export async function describeRoute(
   const legs = paths[0]?.legs ?? []
   const laterLegs = legs.slice(1).filter((leg) => leg.kind === 'port')
   const vip = [trip, ...laterLegs.map((leg) => leg.trip)].flatMap(
-    (one) => findVip(reader, one, sent.dst) ?? [],
+    (trip) => findVip(reader, trip, sent.dst) ?? [],
   )[0]
   // The host or the uplink may translate a published port. The server's own address and port are the same for both.
   const server = vip

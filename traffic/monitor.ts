@@ -22,7 +22,7 @@ export class LookupMonitor {
   constructor(scope: Scope, queries: Source<JudgedQuery>, dependencies: LookupDependencies) {
     this.#denied = new DeniedLookups({
       ...dependencies,
-      onDenied: (one) => this.unabridged.emit(one),
+      onDenied: (lookup) => this.unabridged.emit(lookup),
     })
     const add = (query: JudgedQuery) => {
       this.#denied.add(query, Date.now())

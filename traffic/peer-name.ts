@@ -73,10 +73,13 @@ export class PeerNames {
     const found = endpointsAt(endpoints, address)
     if (found.length < 2) return found[0]
     const other = this.#reader.get('endpoint', port) ?? endpointsAt(endpoints, otherAddress)[0]
-    const router = (one: Endpoint | undefined) => this.#reader.get('network', one?.network)?.router
+    const router = (attachment: Endpoint | undefined) =>
+      this.#reader.get('network', attachment?.network)?.router
     return (
       found.find(({ network }) => network === other?.network) ??
-      found.find((one) => router(one) !== undefined && router(one) === router(other))
+      found.find(
+        (attachment) => router(attachment) !== undefined && router(attachment) === router(other),
+      )
     )
   }
 }

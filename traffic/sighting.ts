@@ -128,8 +128,11 @@ function networkOf(recent: RecentContainers, endpoint: string): Network | undefi
 /** Finds the endpoint with an address on the bridge or router of `own`. `hint` is the port that the packet passed. */
 function findNeighbor(recent: RecentContainers, own: Endpoint, address: string, hint: string) {
   const { bridge, router } = recent.network(own.network) ?? {}
-  const fits = (one: Endpoint | undefined) => {
-    const network = one && addressesOfEndpoint(one).includes(address) && recent.network(one.network)
+  const fits = (attachment: Endpoint | undefined) => {
+    const network =
+      attachment &&
+      addressesOfEndpoint(attachment).includes(address) &&
+      recent.network(attachment.network)
     if (!network) return false
     return network.bridge === bridge || (router !== undefined && network.router === router)
   }

@@ -64,7 +64,7 @@ export function wantedSwitches(
     const onBridge = ports.get(port.bridge) ?? []
     // Hosts without a running agent are included, because their kernels continue to forward.
     const hosts = new Set(onBridge.flatMap(({ id }) => reader.get('binding', id)?.host ?? []))
-    const shared = earlier.find((one) => one.port.bridge === port.bridge)?.port.tunnel
+    const shared = earlier.find((other) => other.port.bridge === port.bridge)?.port.tunnel
     const proxy = shared?.proxy ?? chooseProxy(reader, port, [...members.keys()], hosts)
     const mayReplicate = traits.hasReplicationMode && [...hosts].every((host) => members.has(host))
     const replication: Replication = mayReplicate

@@ -106,22 +106,22 @@ class Plan implements Difference {
     const byName = new Map(rows.map(([uuid, row]) => [row.name, { uuid, ...row }]))
     const names = new Set(wanted.map(({ name }) => name))
     const others = [...byName.values()].filter(({ name }) => !names.has(name))
-    for (const one of wanted) {
-      const { vni, tunnel } = one.port
+    for (const segment of wanted) {
+      const { vni, tunnel } = segment.port
       const holder = others.find(({ tunnel_key }) => tunnel_key === String(vni))
       if (holder !== undefined) {
         const what = `VNI ${vni} is used by logical switch ${holder.name}, which MidoNet does not manage`
         const text = `${what}; remove that switch, or give it a VNI below 10000`
-        for (const { port } of one.parts) this.problems.push({ vtep: port.vtep, text })
+        for (const { port } of segment.parts) this.problems.push({ vtep: port.vtep, text })
         continue
       }
       const mode = this.#tables.hasReplicationMode ? tunnel.replication : undefined
-      const found = byName.get(one.name)
-      const description = descriptionOf(one.port.vtep)
+      const found = byName.get(segment.name)
+      const description = descriptionOf(segment.port.vtep)
       const isSame = found?.tunnel_key === String(vni) && found.replication_mode === mode
-      if (isSame && found.description === description) this.existing.set(found.uuid, one)
+      if (isSame && found.description === description) this.existing.set(found.uuid, segment)
       else if (this.#makeRoom()) {
-        const row = { name: one.name, description, tunnel_key: vni, replication_mode: mode }
+        const row = { name: segment.name, description, tunnel_key: vni, replication_mode: mode }
         this.#put('Logical_Switch', found?.uuid, row)
       }
     }

@@ -45,7 +45,7 @@ export function describeSwitch(
     ...ports
       .filter(({ name }) => bound.has(name))
       .flatMap(({ name, port_fault_status }) =>
-        port_fault_status.map((one) => `${one} of port ${name}`),
+        port_fault_status.map((fault) => `${fault} of port ${name}`),
       ),
   ]
   const bridges = new Set(bindings.map(({ bridge }) => bridge))

@@ -149,7 +149,9 @@ export class SwitchTables {
   /** Returns the physical switch with this management address, or the only switch if the database has just one. */
   physicalSwitch(managementIp: string): Row<'Physical_Switch'> | undefined {
     const all = [...this.rows('Physical_Switch').values()]
-    return all.length === 1 ? all[0] : all.find((one) => one.management_ips.includes(managementIp))
+    return all.length === 1
+      ? all[0]
+      : all.find((device) => device.management_ips.includes(managementIp))
   }
 
   /** Returns the ports of that physical switch by UUID. */

@@ -109,6 +109,6 @@ interface Dated {
 
 /** Sorts the oldest first, in the same way on every host. */
 export function byAge(a: Dated, b: Dated): number {
-  const ageOf = (one: Dated) => `${one.updated_at ?? one.created_at} ${one.id}`
+  const ageOf = (object: Dated) => `${object.updated_at ?? object.created_at} ${object.id}`
   return ageOf(a) < ageOf(b) ? -1 : 1
 }

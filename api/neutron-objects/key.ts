@@ -50,11 +50,11 @@ const finders: { readonly [R in Resource]?: (object: Neutron[R]) => readonly str
     network['provider:physical_network'] === '' ? [] : [keys.segment(network)],
   subnets: (subnet) => [keys.network(subnet.network_id)],
   ports: keysOfPort,
-  trunks: (trunk) => [trunk, ...trunk.sub_ports].map((one) => keys.port(one.port_id)),
-  floatingips: (one) => [
-    keys.address(one.floating_network_id, one.floating_ip_address),
-    ...(one.router_id === undefined ? [] : [keys.router(one.router_id)]),
-    ...(one.port_id === undefined ? [] : [keys.port(one.port_id)]),
+  trunks: (trunk) => [trunk, ...trunk.sub_ports].map((member) => keys.port(member.port_id)),
+  floatingips: (floatingIp) => [
+    keys.address(floatingIp.floating_network_id, floatingIp.floating_ip_address),
+    ...(floatingIp.router_id === undefined ? [] : [keys.router(floatingIp.router_id)]),
+    ...(floatingIp.port_id === undefined ? [] : [keys.port(floatingIp.port_id)]),
   ],
   loadbalancers: ({ vip }) => [keys.port(vip.port_id)],
 }
@@ -68,9 +68,11 @@ function keysOfPort(port: Neutron['ports']): readonly string[] {
   const role = roleOf(port)
   if (role === 'reservation') return []
   const found = [keys.address(port.network_id, port.mac_address)]
-  for (const one of port.fixed_ips) found.push(keys.address(port.network_id, one.ip_address))
+  for (const fixedIp of port.fixed_ips)
+    found.push(keys.address(port.network_id, fixedIp.ip_address))
   if (role !== 'vm') found.push(keys.router(port.device_id))
-  if (role === 'interface') for (const one of port.fixed_ips) found.push(keys.routed(one.subnet_id))
+  if (role === 'interface')
+    for (const fixedIp of port.fixed_ips) found.push(keys.routed(fixedIp.subnet_id))
   if (widePairsOf(port).length > 0) for (const id of port.security_groups) found.push(keys.wide(id))
   return found
 }

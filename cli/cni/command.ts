@@ -161,11 +161,11 @@ async function collect(work: Work): Promise<void> {
   // An IPAM plugin without GC support either fails or silently does nothing, so DEL follows in any case.
   await runIpam(ipam, 'GC', config, env).catch(() => undefined)
   const failures: unknown[] = []
-  for (const one of Array.isArray(removed) ? removed.filter(isRecord) : []) {
+  for (const attachment of Array.isArray(removed) ? removed.filter(isRecord) : []) {
     const variables = {
-      CNI_CONTAINERID: String(one.container),
-      CNI_IFNAME: String(one.ifname),
-      CNI_NETNS: String(one.netns),
+      CNI_CONTAINERID: String(attachment.container),
+      CNI_IFNAME: String(attachment.ifname),
+      CNI_NETNS: String(attachment.netns),
     }
     const given = { ...env, ...variables }
     await runIpam(ipam, 'DEL', config, given).catch((error) => failures.push(error))

@@ -43,7 +43,7 @@ export async function runIpam(
 }
 
 function findPlugin(type: string, { CNI_PATH: path = '' }: Environment): string {
-  for (const folder of path.split(delimiter).filter((one) => one !== '')) {
+  for (const folder of path.split(delimiter).filter((folder) => folder !== '')) {
     const file = join(folder, type)
     try {
       accessSync(file, constants.X_OK)
@@ -65,7 +65,7 @@ async function newestOf(
   const { value } = await start(file, { ...env, CNI_COMMAND: 'VERSION' }, values)
   const known = Array.isArray(value?.supportedVersions) ? value.supportedVersions : []
   return versions.findLast(
-    (one) => isVersion(one) && !isAtLeast(one, version) && known.includes(one),
+    (offered) => isVersion(offered) && !isAtLeast(offered, version) && known.includes(offered),
   )
 }
 
@@ -77,7 +77,7 @@ interface PluginOutput {
 
 function pluginError(type: string, { value, status, log }: PluginOutput): CniCommandError {
   const number = typeof value?.code === 'number' ? value.code : codes.tryAgain
-  const own = [value?.msg, value?.details].filter((one) => typeof one === 'string' && one !== '')
+  const own = [value?.msg, value?.details].filter((part) => typeof part === 'string' && part !== '')
   const words = own.join(': ') || log.trim().slice(0, 500) || `exited with status ${status}`
   return new CniCommandError(number, `IPAM plugin ${type}: ${words}`)
 }

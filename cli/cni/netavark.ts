@@ -89,17 +89,17 @@ async function create(network: Values, env: Environment): Promise<object> {
 }
 
 /** The router has the first address. Podman would allocate it on an internal network without DNS. */
-function withGateway(one: Values): Values {
-  if (one.gateway) return one
-  const ipv4 = parseCidr(String(one.subnet))
-  const ipv6 = parseCidr6(String(one.subnet))
+function withGateway(range: Values): Values {
+  if (range.gateway) return range
+  const ipv4 = parseCidr(String(range.subnet))
+  const ipv6 = parseCidr6(String(range.subnet))
   if (ipv6 !== undefined)
     return {
-      ...one,
+      ...range,
       gateway: formatCidr6({ ...ipv6, address: networkOf6(ipv6) + 1n }).split('/')[0],
     }
-  if (ipv4 === undefined || ipv4.prefixLength > 30) return one
-  return { ...one, gateway: formatIp(networkOf(ipv4) + 1) }
+  if (ipv4 === undefined || ipv4.prefixLength > 30) return range
+  return { ...range, gateway: formatIp(networkOf(ipv4) + 1) }
 }
 
 async function setup(given: Values, netns: string, env: Environment): Promise<object> {
@@ -178,7 +178,7 @@ function configOf(network: Values): Values {
 
 function readOptions(options: unknown, known: OptionNames): Values {
   const entries = Object.entries(recordOf(options)).map(([name, value]) => {
-    const key = Object.keys(known).find((one) => known[one] === name)
+    const key = Object.keys(known).find((key) => known[key] === name)
     if (key === undefined)
       throw invalid(
         `option ${name.slice(0, 80)} is unknown; use ${Object.values(known).join(', ')}`,
@@ -192,14 +192,14 @@ function readOptions(options: unknown, known: OptionNames): Values {
 /** Expands port ranges and protocol lists. */
 function portsOf({ port_mappings }: Values): readonly object[] {
   const ports: object[] = []
-  for (const one of listOf(port_mappings))
-    for (const protocol of String(one.protocol ?? 'tcp').split(','))
-      for (let at = 0; at < Math.max(1, portOf(one.range ?? 1)); at++) {
+  for (const mapping of listOf(port_mappings))
+    for (const protocol of String(mapping.protocol ?? 'tcp').split(','))
+      for (let at = 0; at < Math.max(1, portOf(mapping.range ?? 1)); at++) {
         if (ports.length === portsMax)
           throw invalid(`a container can publish at most ${portsMax} ports; publish fewer`)
-        const hostPort = portOf(one.host_port) + at
-        const containerPort = portOf(one.container_port) + at
-        ports.push({ hostPort, containerPort, protocol, hostIP: one.host_ip })
+        const hostPort = portOf(mapping.host_port) + at
+        const containerPort = portOf(mapping.container_port) + at
+        ports.push({ hostPort, containerPort, protocol, hostIP: mapping.host_ip })
       }
   return ports
 }

@@ -102,7 +102,7 @@ export function findEndpoint(
     (name.length >= 12 && cni?.container.startsWith(name) === true)
   const running = endpoints.filter((endpoint) => endpoint.interface !== undefined)
   const called = running.filter(isCalled)
-  const local = called.filter((one) => one.host === host)
+  const local = called.filter((endpoint) => endpoint.host === host)
   if (called[0] === undefined) {
     const hint = closest(
       name,
@@ -116,7 +116,9 @@ export function findEndpoint(
       `container ${name} is on host ${displayName(called[0].host, hosts)}; run the command there`,
     )
   const networkOf = (endpoint: Endpoint) => displayName(endpoint.network, names)
-  const [found, other] = local.filter((one) => network === undefined || networkOf(one) === network)
+  const [found, other] = local.filter(
+    (endpoint) => network === undefined || networkOf(endpoint) === network,
+  )
   const choices = local.map(networkOf).sort().join(', ')
   if (found === undefined)
     return fail(`container ${name} is not on network ${network}; use ${choices}`)

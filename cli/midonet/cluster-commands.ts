@@ -102,7 +102,7 @@ function addAddressCommand(cluster: Command): void {
     .option(
       '--peer <address>',
       'Look for another host at this address; can be repeated',
-      (one: string, all: string[] = []) => [...all, one],
+      (value: string, all: string[] = []) => [...all, value],
     )
     .action(
       async (

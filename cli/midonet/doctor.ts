@@ -42,7 +42,7 @@ export async function runChecks(
   let unlisted: readonly Finding[] = []
   const check = async (what: string, find: () => Promise<CheckResult> | CheckResult) => {
     const known = unlisted.filter(({ code = '' }) => codesOf[what]?.test(code))
-    unlisted = unlisted.filter((one) => !known.includes(one))
+    unlisted = unlisted.filter((problem) => !known.includes(problem))
     try {
       const results = known.length > 0 ? known : [await find()]
       findings.push(

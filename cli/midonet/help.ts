@@ -23,7 +23,7 @@ export function arrangeHelp(program: Command): void {
   // Commander has no setting for the order, and lists the commands as they are in this array.
   ;(program.commands as Command[]).sort((a, b) => order.indexOf(a.name()) - order.indexOf(b.name()))
   const configure = (command: Command) => {
-    command.configureHelp({ subcommandTerm: (one) => one.name() })
+    command.configureHelp({ subcommandTerm: (subcommand) => subcommand.name() })
     command.configureOutput({
       outputError: (text, write) => write(text.replace(/^error: /, 'midonet: ')),
     })

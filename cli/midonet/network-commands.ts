@@ -134,7 +134,7 @@ function checkExisting(
   const isSame =
     own !== undefined &&
     IPAM.Driver.includes(driver) &&
-    subnet.every((one) => subnetsOf(own).some((stored) => stored.subnet === one)) &&
+    subnet.every((cidr) => subnetsOf(own).some((stored) => stored.subnet === cidr)) &&
     (ipv6 !== true || own.subnets6.length > 0) &&
     (internal !== true || own.internal) &&
     Object.entries(readOptions(opt)).every(([key, value]) => own.options[key] === value)
@@ -155,9 +155,9 @@ function requestOf(name: string, options: Options, driver: string, member: Netwo
   const subnets = options.subnet ?? []
   const isIpv6 = (subnet: string) => subnet.includes(':')
   // A family for which the user gives no subnet gets those of the existing network.
-  const inherited = known.filter((one) => !subnets.some((s) => isIpv6(s) === isIpv6(one.subnet)))
+  const inherited = known.filter((cidr) => !subnets.some((s) => isIpv6(s) === isIpv6(cidr.subnet)))
   const Config = [...subnets, ...inherited.map(({ subnet }) => subnet)].map((Subnet) => {
-    const gateway = known.find((one) => one.subnet === Subnet)?.gateway
+    const gateway = known.find((range) => range.subnet === Subnet)?.gateway
     return { Subnet, ...(gateway !== undefined && { Gateway: addressOf(gateway) }) }
   })
   return {

@@ -76,6 +76,6 @@ async function removeGroup(client: Client, name: string): Promise<void> {
   const members = found.members.slice(0, 10).map((member) => member.name)
   if (members.length > 0)
     throw new CommandError(`security group ${name} has members; first stop ${members.join(', ')}`)
-  const chains = [found.inbound, found.outbound].flatMap((one) => one?.id ?? [])
+  const chains = [found.inbound, found.outbound].flatMap((chain) => chain?.id ?? [])
   await client.transact(chains.map((id) => ({ op: 'delete', kind: 'chain', id, cascade: true })))
 }

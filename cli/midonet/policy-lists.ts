@@ -157,8 +157,8 @@ async function findPath(name: string, options: ListOptions): Promise<string> {
   )
 }
 
-function count(number: number, one: string, many = `${one}s`): string {
-  return `${number} ${number === 1 ? one : many}`
+function count(number: number, singular: string, many = `${singular}s`): string {
+  return `${number} ${number === 1 ? singular : many}`
 }
 
 function formatChange(
@@ -178,7 +178,7 @@ function formatChange(
     ...(removed.length > 0 ? [`removed ${abbreviate(removed, ' ')}`] : []),
   ]
   const containers = new Set(
-    users.flatMap((one) => (one.kind === 'container' ? `${one.host} ${one.name}` : [])),
+    users.flatMap((user) => (user.kind === 'container' ? `${user.host} ${user.name}` : [])),
   )
   const state =
     job !== undefined

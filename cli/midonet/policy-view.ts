@@ -30,12 +30,14 @@ export function formatPolicies(policies: readonly PolicyInForce[], name?: string
     const [first = [], ...rest] = directions.flatMap((direction) => {
       const list = policy[direction]
       if (list === undefined) return [[direction, '(no list)', 'everything']]
-      const stored = (policy.storedLists?.[direction] ?? []).map((one) => `@${one}`).join(' ')
+      const stored = (policy.storedLists?.[direction] ?? [])
+        .map((listName) => `@${listName}`)
+        .join(' ')
       if (list.length === 0) return [[direction, 'none', `nothing${stored && ` (from ${stored})`}`]]
-      return list.map((one, at) => [
+      return list.map((entry, at) => [
         at === 0 ? direction : '',
-        one.entry,
-        `${matchesText(one, host)}${one.entry.endsWith('/tls') ? ', by TLS server name' : ''}${sourceText(one)}`,
+        entry.entry,
+        `${matchesText(entry, host)}${entry.entry.endsWith('/tls') ? ', by TLS server name' : ''}${sourceText(entry)}`,
       ])
     })
     const title = `${container} on ${network}${hasHosts ? `, host ${host}` : ''}: ${modeTexts[mode]}`

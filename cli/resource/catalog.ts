@@ -27,15 +27,15 @@ export const catalog: readonly Collection[] = [
 
 /** Returns the child collections of `parent`, or the top-level collections if it is undefined. */
 export function childrenOf(parent: string | undefined): readonly Collection[] {
-  return catalog.filter((one) => one.parent === parent)
+  return catalog.filter((resource) => resource.parent === parent)
 }
 
 /** Finds a collection by name under `parent`, or at the top level if `parent` is undefined. */
 export function findCollection(name: string, parent: string | undefined): Collection | undefined {
-  return catalog.find((one) => one.name === name && one.parent === parent)
+  return catalog.find((resource) => resource.name === name && resource.parent === parent)
 }
 
 /** Finds a collection by name under any parent. A top-level collection is preferred. */
 export function anyCollection(name: string): Collection | undefined {
-  return findCollection(name, undefined) ?? catalog.find((one) => one.name === name)
+  return findCollection(name, undefined) ?? catalog.find((resource) => resource.name === name)
 }

@@ -134,7 +134,7 @@ const anyPort: Collection = {
   ...portCollection({
     fields: [
       ...new Map([...bridgePortFields, ...routerPortFields].map((f) => [f.name, f])).values(),
-    ].map((one) => (one.name === 'device' ? { ...one, refersOf: kindOf } : one)),
+    ].map((field) => (field.name === 'device' ? { ...field, refersOf: kindOf } : field)),
     combine: combineAddresses,
   }),
   read: (item, attribute) =>

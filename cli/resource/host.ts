@@ -61,7 +61,7 @@ const interfaces: Collection = {
 }
 
 function interfacesOf({ interfaces: all }: Item): readonly Item[] {
-  return Array.isArray(all) ? all.map((one) => ({ ...one, id: String(one.name) })) : []
+  return Array.isArray(all) ? all.map((link) => ({ ...link, id: String(link.name) })) : []
 }
 
 function addressesOf({ addresses }: Item): readonly string[] {

@@ -53,13 +53,13 @@ export async function withBackReferences(
   return items.map((item) => {
     const naming: Record<string, readonly string[]> = {}
     for (const { field, point } of mirrorFields)
-      naming[field.name] = idsOf(mirrors, (one) => isAt(one, item.id, point))
-    naming[balancer.name] = idsOf(balancers, (one) => one.router === item.id)
+      naming[field.name] = idsOf(mirrors, (mirror) => isAt(mirror, item.id, point))
+    naming[balancer.name] = idsOf(balancers, (balancer) => balancer.router === item.id)
     return { ...item, ...naming }
   })
 }
 
-function idsOf(all: readonly Item[], matches: (one: Item) => boolean): readonly string[] {
+function idsOf(all: readonly Item[], matches: (item: Item) => boolean): readonly string[] {
   return all.filter(matches).map(({ id }) => id)
 }
 
@@ -82,16 +82,21 @@ export async function splitBackReferences(
     for (const mirror of await client.list('mirror'))
       if (isAt(mirror, id, point) && !wanted.includes(mirror.id))
         others.push({ op: 'patch', kind: 'mirror', id: mirror.id, value: { device: null } })
-    for (const one of wanted)
-      others.push({ op: 'patch', kind: 'mirror', id: one, value: { device: { kind, id }, point } })
+    for (const mirrorId of wanted)
+      others.push({
+        op: 'patch',
+        kind: 'mirror',
+        id: mirrorId,
+        value: { device: { kind, id }, point },
+      })
   }
   const wanted = take(own, balancer.name)
   if (wanted !== undefined) {
     for (const balancer of await client.list('loadBalancer', { router: id }))
       if (!wanted.includes(balancer.id))
         others.push({ op: 'patch', kind: 'loadBalancer', id: balancer.id, value: { router: null } })
-    for (const one of wanted)
-      others.push({ op: 'patch', kind: 'loadBalancer', id: one, value: { router: id } })
+    for (const balancerId of wanted)
+      others.push({ op: 'patch', kind: 'loadBalancer', id: balancerId, value: { router: id } })
   }
   return { own, others }
 }

@@ -106,7 +106,7 @@ function combineAction(item: Item | undefined, values: Values): Readonly<Record<
   const type = word('type')
   // Ignoring `from` would create a rule that translates more than the user intended.
   const from = values.get('from')?.text
-  if (from !== undefined && !prefixTypes.some((one) => one === type))
+  if (from !== undefined && !prefixTypes.some((known) => known === type))
     throw syntaxError(
       ['from', from],
       `only valid with type ${prefixTypes.join(' or ')}; use src or dst`,
@@ -145,7 +145,7 @@ function actionOf(type: string | undefined, word: (name: string) => string | und
         verdict,
       }
     default:
-      if (plainTypes.some((one) => one === type)) return { kind: type }
+      if (plainTypes.some((known) => known === type)) return { kind: type }
       throw new CliError(
         'SYNTAX',
         `Syntax error at: type ${type ?? ''} (expected one of ${types.join(', ')})`,

@@ -85,17 +85,17 @@ async function withAddress(
   if (name === undefined) return values
   const named = (await containersOf(client, pool)).filter((container) => container.name === name)
   if (address !== undefined) {
-    if (named.some((one) => one.address === address)) return values
+    if (named.some((container) => container.address === address)) return values
     throw syntaxError(
       ['address', address],
       `container ${name} does not have this address; specify only one of them`,
     )
   }
   const local = named.filter(({ isLocal }) => isLocal)
-  const all = (local.length > 0 ? local : named).map((one) => one.address)
+  const all = (local.length > 0 ? local : named).map((container) => container.address)
   // A dual-stack container is added with its IPv4 address, unless the command names the other.
-  const addresses = all.some((one) => !one.includes(':'))
-    ? all.filter((one) => !one.includes(':'))
+  const addresses = all.some((address) => !address.includes(':'))
+    ? all.filter((address) => !address.includes(':'))
     : all
   if (addresses.length === 1)
     return new Map([...values, ['address', { text: addresses[0], not: false }]])

@@ -43,7 +43,7 @@ const dhcpHost = stored({
     list(
       'options',
       'options',
-      (one) => `${at(one, 'option')}=${at(one, 'value')}`,
+      (option) => `${at(option, 'option')}=${at(option, 'value')}`,
       (text) => {
         const { option, value } = pair('options', text, '=', 'option', 'value')
         return { option: /^\d+$/.test(String(option)) ? Number(option) : option, value }

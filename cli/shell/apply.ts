@@ -230,7 +230,7 @@ function describe(
   { kind, before, after }: PlannedChange,
   names: ReadonlyMap<string, string>,
 ): string {
-  const collection = catalog.find((one) => one.kind === kind)
+  const collection = catalog.find((resource) => resource.kind === kind)
   const item = after ?? before
   if (collection === undefined || item === undefined) return kind
   const verb = before === undefined ? 'add' : after === undefined ? 'remove' : 'change'

@@ -68,7 +68,7 @@ async function objectsOf(
   client: Client,
   name: string,
 ): Promise<readonly string[]> {
-  const collection = childrenOf(undefined).find((one) => one.name === name)
+  const collection = childrenOf(undefined).find((resource) => resource.name === name)
   const items = (await collection?.list(client, undefined)) ?? []
   return Promise.all(items.slice(0, 200).map(({ id }) => session.aliases.of(name, id)))
 }

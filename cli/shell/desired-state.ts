@@ -76,9 +76,10 @@ export class DesiredState {
           [address, address6].flatMap((cidr) => textOf(cidr)?.split('/')[0] ?? []),
         ),
       )
-      const isReplaced = (one: string) => families.has('ip') || families.has(`ipv${isIP(one)}`)
+      const isReplaced = (address: string) =>
+        families.has('ip') || families.has(`ipv${isIP(address)}`)
       const kept = (Array.isArray(group?.addresses) ? group.addresses : []).filter(
-        (one) => addresses.has(one) || ofMembers.has(one) || !isReplaced(one),
+        (address) => addresses.has(address) || ofMembers.has(address) || !isReplaced(address),
       )
       const value = { addresses: [...new Set([...kept, ...addresses])] }
       await this.#client.transact([{ op: 'patch', kind: 'addressGroup', id, value }])

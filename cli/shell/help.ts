@@ -8,7 +8,7 @@ import { verbWords } from './parse.ts'
 /** Returns the help for the object type in `words`, or the overview. */
 export function helpText(words: readonly string[]): readonly string[] {
   const [name] = words
-  const found = catalog.filter((one) => one.name === name && one.isView !== true)
+  const found = catalog.filter((resource) => resource.name === name && resource.isView !== true)
   if (found.length === 0) return overview
   const about = found.flatMap(({ parent, attributes }) => [
     `${parent === undefined ? '' : `${parent} ${parent.toUpperCase()} `}add ${name}`,

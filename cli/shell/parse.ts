@@ -253,7 +253,7 @@ function findAttribute({ attributes }: Collection, name: string): Attribute | un
 
 function takeAttribute(walk: Walk, collection: Collection, word: string): boolean {
   const [name = '', value] = walk.isLenient ? word.split(/=(.*)/s) : [word]
-  const attribute = find(walk, name, (one) => findAttribute(collection, one))
+  const attribute = find(walk, name, (word) => findAttribute(collection, word))
   if (attribute === undefined || walk.verb === undefined) return false
   switch (walk.verb) {
     case 'show':

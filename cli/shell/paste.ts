@@ -16,7 +16,7 @@ const prompt = /^\s*(?:midonet(?:-cli)?>\s*)+/
 export function commandsOf(line: string): readonly (readonly string[])[] {
   const words = splitWords(line.replace(prompt, ''))
   const typed = typedInShell(words)?.map(splitWords) ?? [words]
-  return typed.flatMap(splitAtSemicolons).filter((one) => one.length > 0)
+  return typed.flatMap(splitAtSemicolons).filter((words) => words.length > 0)
 }
 
 /** Extracts the commands from a shell invocation of `midonet cli`. Returns undefined for any other line. */

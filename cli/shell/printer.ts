@@ -101,7 +101,7 @@ export class Printer {
 /** Describes the objects that were deleted with their owner, as in `, and its 2 ports, 1 route`. */
 export function dependentsText(dependents: Dependents): string {
   const parts = Object.entries(dependents).map(([kind, count]) => {
-    const name = catalog.find((one) => one.kind === kind)?.name ?? kind
+    const name = catalog.find((resource) => resource.kind === kind)?.name ?? kind
     return `${count} ${name}${count === 1 ? '' : 's'}`
   })
   return parts.length === 0 ? '' : `, and its ${parts.join(', ')}`

@@ -270,7 +270,7 @@ export class ShellSession {
         values.set(name, { ...group, not })
         continue
       }
-      const isIt = (one: string) => one.toLowerCase() === word.toLowerCase()
+      const isIt = (candidate: string) => candidate.toLowerCase() === word.toLowerCase()
       const text =
         found?.values?.includes(word) === false ? (found.values.find(isIt) ?? word) : word
       const { refers, refersToOneOf = [] } = found ?? {}

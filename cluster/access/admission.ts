@@ -31,9 +31,9 @@ export function entitledAddresses(
   caller: Caller,
 ): readonly string[] {
   const addresses = [address, local ?? []].flat().map(canonicalAddress)
-  const isTaken = (one: string) =>
-    one !== caller.address &&
-    members.some((seat) => seat.host !== id && canonicalAddress(seat.address) === one)
+  const isTaken = (claimed: string) =>
+    claimed !== caller.address &&
+    members.some((seat) => seat.host !== id && canonicalAddress(seat.address) === claimed)
   const taken = addresses.find(isTaken)
   if (taken !== undefined) refuse(`a voter has the address ${taken}; choose another with --address`)
   return addresses
@@ -89,7 +89,7 @@ export class Admissions {
   async withdraw({ id, serial }: Identity): Promise<void> {
     authorityOf(this.#member.host)
     await amendRoster(this.#member, (draft) => {
-      const record = draft.records.host.find((one) => one.id === id)
+      const record = draft.records.host.find((record) => record.id === id)
       if (record?.state !== 'joining' || record.serial !== serial) return
       countUse(draft, draft.ledger.hosts.find((host) => host.serial === serial)?.token, -1)
       revokeHost(draft, id)
@@ -109,7 +109,7 @@ export class Admissions {
   async #tokensWith(id: string): Promise<readonly KnownToken[]> {
     const { host, membership } = this.#member
     const known = membership.roster.ledger?.tokens ?? []
-    if (known.some((one) => one.id === id)) return known
+    if (known.some((record) => record.id === id)) return known
     const waitMs = this.#lookupMs + lookupMs - host.clock.now()
     this.#lookup ??= pause(host, Math.max(waitMs, 0)).then(async () => {
       this.#lookup = undefined
@@ -136,7 +136,7 @@ function findToken(tokens: readonly KnownToken[], { token: { id, secret } }: Req
 /** Refuses the id of another member. A host can edit the records, so a seat and the ledger count too. */
 function checkHostId({ store }: MemberView, draft: RosterDraft, request: Request): void {
   const { host: id, address, publicKey } = request
-  const known = draft.records.host.find((one) => one.id === id)
+  const known = draft.records.host.find((record) => record.id === id)
   if (draft.isRevoked(serialOf(publicKey)))
     refuse('the key of this host is revoked; repeat the command')
   const seat = draft.members.find(({ host }) => host === id)
@@ -160,7 +160,7 @@ function enter(draft: RosterDraft, request: Request, token: KnownToken): void {
   const { noVote, uses = Infinity, used = 0 } = token
   const serial = serialOf(publicKey)
   const earlier = draft.ledger.hosts.filter((host) => host.id === id)
-  const isRepeated = earlier.some((one) => one.token === token.id)
+  const isRepeated = earlier.some((record) => record.token === token.id)
   if (!isRepeated && used >= uses)
     refuse('the token has admitted all its hosts; get a new one with midonet cluster token')
   if (draft.ledger.hosts.length >= limits.hosts)
@@ -171,9 +171,9 @@ function enter(draft: RosterDraft, request: Request, token: KnownToken): void {
         'run midonet cluster rotate on a voter, and get a new token',
     )
   if (!isRepeated) countUse(draft, token.id, 1)
-  for (const one of earlier) if (one.serial !== serial) draft.revoke(one.serial)
+  for (const record of earlier) if (record.serial !== serial) draft.revoke(record.serial)
   const others = draft.ledger.hosts.filter((host) => host.id !== id)
-  const hadKey = earlier.some((one) => one.hadKey) || undefined
+  const hadKey = earlier.some((record) => record.hadKey) || undefined
   const holder = { id, serial, noVote, token: token.id, hadKey }
   draft.ledger = { ...draft.ledger, hosts: [...others, holder] }
   draft.setHost(id, { id, name, address, serial, state: 'joining', sinceMs: Date.now(), noVote })

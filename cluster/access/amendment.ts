@@ -35,7 +35,7 @@ export async function amend(
   const tokens = new Map<string, KnownToken>()
   await amendRoster(member, (draft) => {
     if (draft.isRevoked(caller.serial)) refuse('this host was removed from the cluster')
-    for (const one of apply(draft, amendment, caller)) tokens.set(one.id, one)
+    for (const token of apply(draft, amendment, caller)) tokens.set(token.id, token)
   })
   return [...tokens.values()]
 }

@@ -149,7 +149,7 @@ export class RosterDraft {
     const lacks = (list: readonly KnownToken[]) => (token: KnownToken) =>
       !list.some(({ id }) => id === token.id)
     return [
-      ...plain.filter(lacks(stored)).map((one) => registry.put('token', one)),
+      ...plain.filter(lacks(stored)).map((token) => registry.put('token', token)),
       ...stored.filter(lacks(plain)).map(({ id }) => registry.remove('token', id)),
     ].slice(0, limits.tokens)
   }

@@ -59,7 +59,8 @@ export async function searchRoster(
 ): Promise<void> {
   const { peers } = member.membership
   const addresses = knownAddresses(member.membership, member.host.hostId)
-  const ask = (at: string) => exchangeWith(member, at, (one) => successor.offer(one, at))
+  const ask = (at: string) =>
+    exchangeWith(member, at, (succession) => successor.offer(succession, at))
   const own = member.membership.roster.members.find(({ host }) => host === member.host.hostId)
   const isCurrent = own === undefined || own.address === publicAddressOf(member.membership)
   if (!isOnline || peers !== undefined) await Promise.all(addresses.map(ask))

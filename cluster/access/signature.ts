@@ -32,8 +32,8 @@ function rosterText({ signature: _, ...content }: Roster): string {
   return `MidoNet roster\n${JSON.stringify(rosterSchema.parse(content))}`
 }
 
-function successionText(one: Pick<Succession, 'ca' | 'generation' | 'address'>): string {
-  return `MidoNet succession\n${JSON.stringify([one.ca, one.generation, one.address])}`
+function successionText(succession: Pick<Succession, 'ca' | 'generation' | 'address'>): string {
+  return `MidoNet succession\n${JSON.stringify([succession.ca, succession.generation, succession.address])}`
 }
 
 function signatureOf(text: string, key: string): string {

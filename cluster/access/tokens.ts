@@ -20,7 +20,7 @@ export async function manageTokens(
       member,
       await withEtcd(host, membership, readRecords),
     )
-    const nameOf = (id: string) => records.host.find((one) => one.id === id)?.name ?? id
+    const nameOf = (id: string) => records.host.find((record) => record.id === id)?.name ?? id
     const usersOf = ({ id }: KnownToken) =>
       ledger.hosts.flatMap((host) => (host.token === id ? nameOf(host.id) : [])).sort()
     return { tokens: tokens.map((token) => describe(token, usersOf(token))) }
@@ -30,7 +30,7 @@ export async function manageTokens(
     const ended = await requestAmendment(member, { kind: 'revoke-token', id })
     if (ended.length === 0)
       refuse(`no valid token has the id ${id}; midonet cluster token list shows the ids`)
-    return { tokens: ended.map((one) => describe(one)) }
+    return { tokens: ended.map((token) => describe(token)) }
   }
   const { ttlMs, noVote, uses } = request
   const fingerprint = fingerprintOf(readCredentials(host.files).ca)

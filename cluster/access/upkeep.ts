@@ -34,7 +34,7 @@ export function refreshRoster(draft: RosterDraft, members: Roster['members']): v
 /** Revokes one host that is gone and has no seat. Returns whether it has found one. */
 export async function pruneHost(draft: RosterDraft, store: Store): Promise<boolean> {
   const { records, members, ledger } = draft
-  const recordOf = (id: string) => records.host.find((one) => one.id === id)
+  const recordOf = (id: string) => records.host.find((record) => record.id === id)
   const isRemoved = (id: string) => store.get('removedHost', id) !== undefined
   const isGone = (id: string) => {
     const record = recordOf(id)

@@ -122,7 +122,10 @@ export function planPeers(
     const peer = { publicKey, allowed: isRouted ? undefined : [allowed], endpoint, keepaliveS }
     // Enabling the persistent keepalive sends one at once, which moves the other host to the new path too.
     const silent = { ...peer, endpoint: undefined, keepaliveS: 0 }
-    return (hasMoved && known ? [silent, peer] : [peer]).map((one) => ({ kind: 'peer', peer: one }))
+    return (hasMoved && known ? [silent, peer] : [peer]).map((settings) => ({
+      kind: 'peer',
+      peer: settings,
+    }))
   })
   const wanted = new Set(peers.map(({ publicKey }) => publicKey))
   const revoked = keepsPeers ? [] : found.filter(({ publicKey }) => !wanted.has(publicKey))

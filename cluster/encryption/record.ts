@@ -37,7 +37,9 @@ export interface AddressWishes {
  */
 export function chooseAddress(reader: Reader, host: string, wishes: AddressWishes): string {
   const others = reader.list('hostKey').filter(({ id }) => id !== host)
-  const known = [wishes.current, reader.get('hostKey', host)?.address].flatMap((one) => one ?? [])
+  const known = [wishes.current, reader.get('hostKey', host)?.address].flatMap(
+    (inner) => inner ?? [],
+  )
   const shared = others[0] && subnetOf(others[0].address)
   const subnet = wishes.subnet ?? shared ?? subnetOf(known[0] ?? defaultInnerSubnet)
   if (shared !== undefined && shared !== subnet)
@@ -49,7 +51,7 @@ export function chooseAddress(reader: Reader, host: string, wishes: AddressWishe
     ...others.map(({ address }) => addressOf(address)),
     ...members.flatMap((member) => (member.host === host ? [] : member.address)),
   ])
-  const kept = known.find((one) => subnetOf(one) === subnet && !taken.has(addressOf(one)))
+  const kept = known.find((inner) => subnetOf(inner) === subnet && !taken.has(addressOf(inner)))
   if (kept !== undefined) return kept
   const size = 2 ** (32 - lengthOf(subnet)) - 2
   const start = createHash('sha256').update(host).digest().readUInt32BE(0)

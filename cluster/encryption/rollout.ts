@@ -175,7 +175,7 @@ export function judge(reader: Reader, answers: ReadonlyMap<Host, Answer>): reado
           'unencrypted traffic until it encrypts too',
       )
     else {
-      obstacles.push(...answer.obstacles.map((one) => `host ${name}: ${one}`))
+      obstacles.push(...answer.obstacles.map((obstacle) => `host ${name}: ${obstacle}`))
       subnets.set(answer.subnet, name)
     }
   }

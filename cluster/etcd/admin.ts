@@ -96,7 +96,7 @@ export class EtcdAdmin {
       leader: leader === '0' ? undefined : leader,
       size: Number(size),
       used: Number(used),
-      hasCorruption: errors.some((one) => one.includes('CORRUPT')),
+      hasCorruption: errors.some((message) => message.includes('CORRUPT')),
     }
   }
 

@@ -44,8 +44,8 @@ export function addressArguments({ address, listen }: EtcdPlan): readonly string
 export function argumentsOf(plan: EtcdPlan, files: ClusterFiles, minor: number): string[] {
   const { hostId, data, address, members, bootstrap } = plan
   const copyOf = (path: string) => `${inherited.tls}/${basename(path)}`
-  const urlOf = (one: EtcdPlan['members'][number]) =>
-    `${one.host}=${peerUrlOf(one.host === hostId ? address : one.address)}`
+  const urlOf = (member: EtcdPlan['members'][number]) =>
+    `${member.host}=${peerUrlOf(member.host === hostId ? address : member.address)}`
   const checkMs = plan.corruptionCheckMs ?? limits.corruptionCheckMs
   return [
     // etcd uses the second value, and agents find the process by the first. Version 0.1.0 does not update the copies

@@ -62,8 +62,8 @@ async function removeSeat(
 ): Promise<void> {
   const name = nameOf(member, host)
   const survey = await surveyVoters(member, admins)
-  const others = survey.working.filter((one) => one.id !== id)
-  const down = survey.down.filter((one) => one.id !== id).map((one) => one.name)
+  const others = survey.working.filter((voter) => voter.id !== id)
+  const down = survey.down.filter((voter) => voter.id !== id).map((voter) => voter.name)
   const restore = `midonet cluster restore --force ${member.snapshots.last?.path ?? 'FILE'}`
   const [first] = others
   if (first === undefined || !keepsQuorum(survey, id))

@@ -37,7 +37,7 @@ export function saveRevocationList(
 
 function signedPartOf(serials: readonly string[]): Buffer {
   const name = element('sequence', [commonName, element('text', [Buffer.from('MidoNet host')])])
-  const entries = serials.toSorted().map((one) => element('sequence', [integerOf(one), time]))
+  const entries = serials.toSorted().map((serial) => element('sequence', [integerOf(serial), time]))
   return element('sequence', [
     // This value means version 2.
     integerOf('01'),

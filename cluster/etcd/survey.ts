@@ -43,7 +43,7 @@ export async function surveyVoters(member: MemberView, admins: EtcdAdmins): Prom
   return {
     working: working.filter(({ id }) => voters.some((voter) => voter.id === id)),
     down: voters
-      .filter(({ id }) => !working.some((one) => one.id === id))
+      .filter(({ id }) => !working.some((voter) => voter.id === id))
       .map(({ id }) => ({
         id,
         name: nameOf(member, seats.find((seat) => seat.id === id)?.host ?? id),

@@ -56,7 +56,7 @@ export function nextStep({ seats, hosts, wanted, spares, patience }: Situation):
   )
   // A working voter must stay while the others would have no quorum without it.
   const hasMargin = seats.length === 1 || (seats.filter(isUp).length - 1) * 2 > seats.length - 1
-  const going = ordered.find((one) => one.mustGo && (hasMargin || !isUp(one)))
+  const going = ordered.find((voter) => voter.mustGo && (hasMargin || !isUp(voter)))
   if (going !== undefined && !going.isLeader) return { kind: 'remove', id: going.id }
   if (going !== undefined) {
     const successor = seats.find((seat) => !seat.mustGo && isUp(seat))

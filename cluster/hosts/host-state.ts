@@ -151,7 +151,7 @@ class HostState {
     this.#areGroupsDue = false
     this.#lost = findLost()
     const due = this.#lost.filter(({ group }) => byName(store, 'chain', group) !== undefined)
-    for (const id of new Set(due.map((one) => one.id)))
+    for (const id of new Set(due.map((host) => host.id)))
       await store.transact((draft) => {
         const endpoint = draft.get('endpoint', id)
         if (endpoint !== undefined) renewGroups(draft, endpoint, endpoint)

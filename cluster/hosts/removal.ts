@@ -125,7 +125,9 @@ const stages: readonly ((reader: Reader, host: string) => readonly Step[])[] = [
       })),
   (reader, host) =>
     (['dockerName', 'natShare', 'poolClaim'] as const).flatMap((kind) =>
-      reader.list(kind).flatMap((one) => (one.host === host ? deletion(kind, one.id) : [])),
+      reader
+        .list(kind)
+        .flatMap((object) => (object.host === host ? deletion(kind, object.id) : [])),
     ),
   (reader, host) =>
     [...reader.holders(referenceMark('host', host))].flatMap(({ kind, id }) => {
@@ -157,7 +159,7 @@ function dropNetwork(draft: Draft, network: Network): void {
   removeNetwork(draft, network.id)
   if (network.cni !== undefined) return
   for (const { subnet } of [...network.subnets, ...network.subnets6]) {
-    const pools = poolsOverlapping(draft, subnet).filter((one) => !one.id.startsWith(globalSpace))
+    const pools = poolsOverlapping(draft, subnet).filter((pool) => !pool.id.startsWith(globalSpace))
     // A network does not record its pool. A count that stays too high is harmless, because the reconciler
     // deletes unused pools.
     const [pool] = pools
@@ -181,5 +183,5 @@ function usersOf(reader: Reader, { id, subnet }: Pool, host: string | undefined)
     ...networksOverlapping(reader, subnet),
     ...referrers(reader, 'address', 'pool', id),
   ]
-  return new Set(users.flatMap((one) => (one.host === host ? [] : [one.host]))).size
+  return new Set(users.flatMap((user) => (user.host === host ? [] : [user.host]))).size
 }

@@ -92,8 +92,8 @@ async function checkPeers(member: Member, own: Place, given: readonly string[]):
       refuse(`--peer ${peer} is this host; specify the address of another host`)
   const answers = peers.map(async (peer) => {
     let isAnnounced = false
-    const id = await exchangeWith(member, peer, (one) => {
-      isAnnounced = member.successor.offer(one, peer)
+    const id = await exchangeWith(member, peer, (succession) => {
+      isAnnounced = member.successor.offer(succession, peer)
     })
     return id !== undefined || isAnnounced
   })

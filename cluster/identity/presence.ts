@@ -78,7 +78,7 @@ export class Presence {
   get #isOtherMachine(): boolean {
     const { host, membership } = this.#member
     const { mac } = membership
-    return mac !== undefined && !interfacesOf(host.links).some((one) => one.mac === mac)
+    return mac !== undefined && !interfacesOf(host.links).some((link) => link.mac === mac)
   }
 
   async #followAddress(): Promise<void> {

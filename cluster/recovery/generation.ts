@@ -79,7 +79,7 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
     if (backup !== undefined) await importToEtcd(client, backup.topology)
     const records = await readRecords(client)
     const others = (backup?.hosts ?? records.host).filter((host) => host.id !== hostId)
-    const known = [...(previous?.members ?? []), ...others].map((one) => one.address)
+    const known = [...(previous?.members ?? []), ...others].map((peer) => peer.address)
     const contacts = [...new Set([...(place.peers ?? []), ...known, ...(previous?.contacts ?? [])])]
     const ledger = nextLedger(host, origin, { generation, others, revoked })
     const unsigned: Roster = {
@@ -87,7 +87,7 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
       version: 0,
       members: [{ id, host: hostId, address, isVoter: true, isDown: false }],
       contacts: contacts
-        .filter((one) => !addressesOf(place).includes(one))
+        .filter((contact) => !addressesOf(place).includes(contact))
         .slice(0, rosterLimits.contacts),
       revoked: [...listed],
       ledger,
@@ -95,10 +95,10 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
     const roster = signRoster(unsigned, authority.key)
     const ended = origin.replaced === undefined ? [] : records.token
     await writeRecords(client, [
-      ...[...others, ownRecord(host, place)].map((one) => put('host', one)),
+      ...[...others, ownRecord(host, place)].map((record) => put('host', record)),
       ...[...listed].map(revoke),
       ...records.revoked.flatMap(({ id }) => (listed.has(id) ? [] : remove('revoked', id))),
-      ...ended.map((one) => remove('token', one.id)),
+      ...ended.map((token) => remove('token', token.id)),
       ...(backup === undefined ? [] : [put('setting', { id: 'voters', value: backup.voters })]),
       putRoster(roster),
     ])

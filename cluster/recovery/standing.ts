@@ -59,7 +59,7 @@ async function readStandings(member: MemberView): Promise<readonly Standing[]> {
   ])
   const first = { ...own, id: host.hostId, address: publicAddressOf(membership) }
   const all = [first, ...others.flat()]
-  return all.filter(({ id }, at) => all.findIndex((one) => one.id === id) === at)
+  return all.filter(({ id }, at) => all.findIndex((standing) => standing.id === id) === at)
 }
 
 /**
@@ -76,7 +76,7 @@ export async function confirmLostQuorum(
   for (let sinceMs = beganMs; ; await pause(member.host, limits.pauseMs)) {
     const askedMs = clock.now()
     const [standings, isLed] = await Promise.all([readStandings(member), hasLeader(member)])
-    for (const one of standings) answered.set(one.id, one)
+    for (const standing of standings) answered.set(standing.id, standing)
     if (isLed || standings.some(({ hasStore }) => hasStore)) {
       // Right after a loss, an agent and a follower have not noticed it yet.
       if (askedMs - beganMs > periodMs || (await canRead(member))) return undefined

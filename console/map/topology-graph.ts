@@ -36,7 +36,7 @@ export function topologyGraph(topology: TopologyView, query: Query): GraphData {
     query.network ? isChosen(network) : !query.container || bridges.has(network.id),
   )
   const shown = selected.slice(0, drawnMax)
-  for (const one of few(selected.map(boxOf), 'network', '')) nodes.set(one.id, one)
+  for (const node of few(selected.map(boxOf), 'network', '')) nodes.set(node.id, node)
   for (const network of shown) {
     const attached = members.flatMap((member): Node | [] => {
       const endpoint = member.endpoints.find(({ bridge }) => bridge === network.id)
@@ -47,7 +47,7 @@ export function topologyGraph(topology: TopologyView, query: Query): GraphData {
       return endpoint ? { id, name: member.name, note, kind, link: containerLink(member) } : []
     })
     const most = Math.floor((drawnMax * 2) / Math.max(2, shown.length))
-    for (const one of few(attached, 'container', network.name, most)) connect(one, boxOf(network))
+    for (const node of few(attached, 'container', network.name, most)) connect(node, boxOf(network))
     for (const name of network.switches)
       connect(
         { id: `switch ${name}`, name, note: 'hardware switch', kind: 'device' },
@@ -61,7 +61,7 @@ export function topologyGraph(topology: TopologyView, query: Query): GraphData {
         (network) =>
           !selected.includes(network) && network.routers.some((other) => other.id === id),
       )
-      for (const one of few(others.map(boxOf), 'network', name)) connect(router, one)
+      for (const node of few(others.map(boxOf), 'network', name)) connect(router, node)
     }
   }
   const boxes = [...nodes.values()].map(({ note: text, ...node }) => ({

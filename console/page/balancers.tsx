@@ -33,7 +33,7 @@ export function Balancers({ view: { topology } }: PageProps) {
   const add = (fields: Fields) => {
     const id = crypto.randomUUID()
     const name = fields('Name')
-    const router = free.find((one) => one.name === fields('Router'))?.id
+    const router = free.find((router) => router.name === fields('Router'))?.id
     const balancer = create('loadBalancer', { id, name, router })
     propose(`Create load balancer ${name}`, balancer, ...poolCreation(id, fields))
   }
@@ -217,7 +217,7 @@ function memberAddress(
   const [address, other] = containers
     .flatMap(({ name, endpoints }) => (name === text ? endpoints : []))
     .flatMap(({ bridge, addresses }) => (attached.some(({ id }) => id === bridge) ? addresses : []))
-    .filter((one) => !one.includes(':'))
+    .filter((address) => !address.includes(':'))
   if (address !== undefined && other === undefined) return address
   throw new InputError(
     other === undefined
@@ -239,7 +239,7 @@ function Vip({
   const publish = (fields: Fields) => {
     const hostPort = Number(fields('Host port'))
     set(`Publish port ${hostPort}`, [
-      ...published.filter((one) => one.hostPort !== hostPort),
+      ...published.filter((publication) => publication.hostPort !== hostPort),
       { hostPort, port: port || hostPort },
     ])
   }
@@ -248,15 +248,15 @@ function Vip({
       <h4>
         VIP {text} {!isUp && <Badge tone="bad">down</Badge>}
       </h4>
-      {published.map((one) => (
-        <div class="row" key={one.hostPort}>
-          <span>Published on host port {one.hostPort}</span>
+      {published.map((publication) => (
+        <div class="row" key={publication.hostPort}>
+          <span>Published on host port {publication.hostPort}</span>
           <button
             type="button"
             onClick={() =>
               set(
-                `Unpublish port ${one.hostPort}`,
-                published.filter((other) => other !== one),
+                `Unpublish port ${publication.hostPort}`,
+                published.filter((other) => other !== publication),
               )
             }
           >

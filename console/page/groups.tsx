@@ -39,8 +39,8 @@ export function Groups({ view: { topology }, query }: PageProps) {
     )
   })
   matching.sort((a, b) => Number(b.name === query.filter) - Number(a.name === query.filter))
-  const groups = matching.filter((one) => one.isUsed)
-  const chains = matching.filter((one) => !one.isUsed)
+  const groups = matching.filter((group) => group.isUsed)
+  const chains = matching.filter((group) => !group.isUsed)
   const create = (fields: Fields) =>
     propose(`Create group ${fields('Name')}`, ...creation(fields('Name'), topology))
   return (

@@ -80,7 +80,9 @@ function Traffic({ view, query }: PageProps) {
     (query.removed === 'show' || !(isRemoved(client, src) || isRemoved(server, dst))) &&
     (!container || client.name === container || server.name === container) &&
     (!network ||
-      [endpointOf(client, src), endpointOf(server, dst)].some((one) => one?.bridge === network))
+      [endpointOf(client, src), endpointOf(server, dst)].some(
+        (endpoint) => endpoint?.bridge === network,
+      ))
   const connections = chooseConnections(view, query).filter(isSelected)
   if (connections.length === 0)
     return (

@@ -97,7 +97,8 @@ function choose(topology: TopologyView, filter: string | undefined) {
   return {
     containers,
     networks: [...all.values()].filter(
-      (one) => one.isFound || matches(one.name, one.subnets, one.router, one.switches),
+      (network) =>
+        network.isFound || matches(network.name, network.subnets, network.router, network.switches),
     ),
   }
 }

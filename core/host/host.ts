@@ -52,7 +52,7 @@ export function interfacesOf(links: HostLinks): NonNullable<Host['interfaces']> 
       ...(mac !== '' && !/^(00:){5}00$/.test(mac) && { mac }),
       // The addresses of an interface that cannot carry packets must not be chosen for tunnels.
       addresses: (up && carrier !== false ? addresses : [])
-        .flatMap((one) => (one.interface === name ? [one.cidr] : []))
+        .flatMap((address) => (address.interface === name ? [address.cidr] : []))
         .slice(0, 64),
     }))
     .sort((a, b) => (a.name < b.name ? -1 : 1))

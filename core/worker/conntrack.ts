@@ -40,13 +40,14 @@ export function listConnections(
   nowMs: number,
 ): string {
   const lines: string[] = []
-  for (const one of connections?.list() ?? []) {
-    const { zone } = zones.ofDatapath(one.zone) ?? {}
+  for (const connection of connections?.list() ?? []) {
+    const { zone } = zones.ofDatapath(connection.zone) ?? {}
     // Skip the connections of deleted ports.
     if (zone === undefined) continue
-    const owner = one.owner === undefined ? undefined : zones.ofDatapath(one.owner)?.zone
+    const owner =
+      connection.owner === undefined ? undefined : zones.ofDatapath(connection.owner)?.zone
     const places = [`${zone.kind}=${zone.id}`, ...(owner ? [`from=${owner.id}`] : [])]
-    lines.push(`${formatTracked(one)},kept=datapath,${places.join()}`)
+    lines.push(`${formatTracked(connection)},kept=datapath,${places.join()}`)
   }
   for (const entry of state.entries()) {
     const zone = zones.at(entry.zoneNumber)
@@ -65,12 +66,12 @@ export function connectedAddresses(
   const found = new Map([...ports].map((port) => [port, new Set<string>()]))
   const setOf = (zone: Zone | undefined) => (zone?.kind === 'port' ? found.get(zone.id) : undefined)
   const add = (set: Set<string>, { src, dst }: Tuple) => set.add(src).add(dst)
-  for (const one of connections?.list() ?? []) {
-    if (isClosed(one.flags)) continue
+  for (const connection of connections?.list() ?? []) {
+    if (isClosed(connection.flags)) continue
     const set =
-      setOf(zones.ofDatapath(one.zone)?.zone) ??
-      setOf(zones.ofDatapath(one.owner ?? one.zone)?.zone)
-    if (set !== undefined) add(set, tupleOfTracked(one))
+      setOf(zones.ofDatapath(connection.zone)?.zone) ??
+      setOf(zones.ofDatapath(connection.owner ?? connection.zone)?.zone)
+    if (set !== undefined) add(set, tupleOfTracked(connection))
   }
   for (const entry of state.entries()) {
     const set = setOf(zones.at(entry.zoneNumber))
@@ -83,10 +84,10 @@ export function connectedAddresses(
 /** Returns the tuple of the original direction. */
 function tupleOfTracked(connection: TrackedConnection, ends = originOf(connection)): Tuple {
   const isIpv6 = ((word(connection.key, 0) >>> 8) & 0xff) === 6
-  const name = (one: Uint32Array) =>
+  const name = (words: Uint32Array) =>
     isIpv6
-      ? formatWords6([word(one, 0), word(one, 1), word(one, 2), word(one, 3)])
-      : formatIp(word(one, 0))
+      ? formatWords6([word(words, 0), word(words, 1), word(words, 2), word(words, 3)])
+      : formatIp(word(words, 0))
   return { src: name(ends.src), dst: name(ends.dst), ports: ends.ports }
 }
 

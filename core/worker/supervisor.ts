@@ -308,7 +308,7 @@ export class WorkerSupervisor {
       )
     })
     this.#sent = store.revision
-    const changes = this.#reach.restart().filter((one) => isAllowed(one, settings))
+    const changes = this.#reach.restart().filter((change) => isAllowed(change, settings))
     this.#post({ kind: 'snapshot', batch: { revision: store.revision, changes }, resolved })
     if (!(await isReady))
       throw new ForwardingError('STOPPED', this.#lastError ?? 'the worker exited')

@@ -94,5 +94,5 @@ export class VerifiedFile {
 
 function isLine(value: unknown): value is VerifiedLine {
   const isSized = Array.isArray(value) && (value.length === 2 || value.length === 3)
-  return isSized && value.every((one) => typeof one === 'string')
+  return isSized && value.every((item) => typeof item === 'string')
 }

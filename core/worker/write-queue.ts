@@ -74,7 +74,7 @@ export class WriteQueue<T> {
     } catch (error) {
       if (error instanceof StoreError || first === undefined) throw error
       if (batch.length > 1) {
-        const results = await Promise.allSettled(batch.map((one) => this.#write([one])))
+        const results = await Promise.allSettled(batch.map((write) => this.#write([write])))
         for (const result of results) if (result.status === 'rejected') throw result.reason
         return
       }

@@ -306,13 +306,16 @@ export class FlowStore {
     const first = !isNew && flows.lookup() ? flows.valueView.getUint32(0, true) % guardedFlow : 0
     // A flow that is in the kernel but unknown here comes from another process, and is overwritten.
     const alternatives = this.#owners.get(first)?.alternatives ?? []
-    const same = alternatives.find((one) => one.guard === guard)
+    const same = alternatives.find((alternative) => alternative.guard === guard)
     if (same !== undefined) {
       this.#switch(same, chain)
       this.#guards.release(guard, this.#pool)
       return same.id
     }
-    if (guard !== 0 && alternatives.filter((one) => one.guard !== 0).length >= alternativesMax)
+    if (
+      guard !== 0 &&
+      alternatives.filter((alternative) => alternative.guard !== 0).length >= alternativesMax
+    )
       throw new DatapathError('E2BIG', `${alternativesMax} flows with guards have this key`)
     this.#masks.use(key[maskIdWord] ?? 0)
     const { id } = this.#remember(key, chain, guard, alternatives)

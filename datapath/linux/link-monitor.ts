@@ -229,8 +229,8 @@ export class LinkMonitor extends RouteLinks implements MonitoredLinks {
         this.#emit({ kind: 'other-route', interface: this.#byIndex.get(index ?? 0)?.name })
         return
       }
-      for (const one of hostRoutes(route, (index) => this.#byIndex.get(index)?.name))
-        this.#emit({ kind: 'route', route: one, isRemoved: type === message.delRoute })
+      for (const hostRoute of hostRoutes(route, (index) => this.#byIndex.get(index)?.name))
+        this.#emit({ kind: 'route', route: hostRoute, isRemoved: type === message.delRoute })
     } else if (type === newNetconf) {
       const index = payloadU32(findAttribute(decodeAttributes(payload.subarray(4)), netconfIndex))
       this.#emit({ kind: 'setting', interface: this.#byIndex.get(index ?? 0)?.name })

@@ -147,7 +147,7 @@ function listFilters(
   try {
     return socket
       .dump(`filters of interface ${index}`, getFilter, payload)
-      .map((one) => one.payload)
+      .map((message) => message.payload)
   } catch (error) {
     // Without clsact, or without the interface, there are no filters.
     const absent = ['ENOENT', 'ENODEV', 'EINVAL', 'ENOTSUP', 'EOPNOTSUPP']

@@ -120,10 +120,10 @@ export function encodeChange(name: string, change: DeviceChange): Uint8Array {
   const payload = header(command.set, name)
   const peer = (publicKey: string, flags: number, fill?: (writer: PayloadWriter) => void) =>
     payload.nest(deviceAttr.peers, (list) =>
-      list.nest(0, (one) => {
-        one.attribute(peerAttr.publicKey, Buffer.from(publicKey, 'base64'))
-        one.attributeU32(peerAttr.flags, flags)
-        fill?.(one)
+      list.nest(0, (nested) => {
+        nested.attribute(peerAttr.publicKey, Buffer.from(publicKey, 'base64'))
+        nested.attributeU32(peerAttr.flags, flags)
+        fill?.(nested)
       }),
     )
   switch (change.kind) {
@@ -136,8 +136,10 @@ export function encodeChange(name: string, change: DeviceChange): Uint8Array {
     case 'remove':
       return peer(change.publicKey, peerFlag.remove).finish()
     case 'peer':
-      return peer(change.peer.publicKey, change.peer.allowed ? peerFlag.replaceAllowed : 0, (one) =>
-        describePeer(one, change.peer),
+      return peer(
+        change.peer.publicKey,
+        change.peer.allowed ? peerFlag.replaceAllowed : 0,
+        (nested) => describePeer(nested, change.peer),
       ).finish()
   }
 }
@@ -158,10 +160,10 @@ function describePeer(writer: PayloadWriter, peer: PeerSettings): void {
   if (allowed === undefined) return
   writer.nest(peerAttr.allowed, (list) => {
     for (const [address = '', length] of allowed.map((subnet) => subnet.split('/')))
-      list.nest(0, (one) => {
-        one.attribute(allowedAttr.family, u16(families[4]))
-        one.attribute(allowedAttr.address, bytesOf(address))
-        one.attribute(allowedAttr.length, Uint8Array.of(Number(length)))
+      list.nest(0, (nested) => {
+        nested.attribute(allowedAttr.family, u16(families[4]))
+        nested.attribute(allowedAttr.address, bytesOf(address))
+        nested.attribute(allowedAttr.length, Uint8Array.of(Number(length)))
       })
   })
 }

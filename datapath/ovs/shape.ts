@@ -45,10 +45,10 @@ export class Shapes {
     const kind = kindOf(key, needs)
     const last = this.#last
     if (last !== undefined && last.requested === requested && last.kind === kind) return last
-    for (const one of this.#kept)
-      if (one.requested === requested && one.kind === kind) {
-        this.#last = one
-        return one
+    for (const shape of this.#kept)
+      if (shape.requested === requested && shape.kind === kind) {
+        this.#last = shape
+        return shape
       }
     return this.#make(key, requested, needs, kind)
   }
@@ -57,7 +57,7 @@ export class Shapes {
     const match = this.#match
     canonize(key, requested, needs, match)
     const mask =
-      this.#kept.find((one) => equalKeys(one.mask, match.mask))?.mask ?? match.mask.slice()
+      this.#kept.find((shape) => equalKeys(shape.mask, match.mask))?.mask ?? match.mask.slice()
     const layers = plainLayers(match.key, mask)
     const maskWords = isTunneled(key) || isRecirculatedKey(key) ? undefined : this.#write(match)
     const one: Kept = { requested, kind, mask, maskWords, layers }

@@ -155,7 +155,7 @@ export class Console {
     const reports = [...byHost.values()]
     const before = shown.traffic?.reports
     const isSame =
-      before?.length === reports.length && before.every((one, at) => one === reports[at])
+      before?.length === reports.length && before.every((report, at) => report === reports[at])
     if (shown.traffic === undefined || !isSame) {
       const all = trafficOf(store, shown.inventory, byHost)
       shown.traffic = { reports, all, latest: stamped(latestOf(all)) }

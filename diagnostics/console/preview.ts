@@ -164,7 +164,7 @@ function findUnpublished(
     if (kind !== 'vip' || before?.address !== dst || before.protocol !== protocol) continue
     const remaining = value?.published?.map(({ hostPort }) => hostPort) ?? []
     const gone = before.published?.find(
-      (one) => one.port === port && !remaining.includes(one.hostPort),
+      (publication) => publication.port === port && !remaining.includes(publication.hostPort),
     )
     if (gone !== undefined) return `port ${gone.hostPort} is no longer published`
   }

@@ -54,10 +54,10 @@ export function previewedConnections(
       isPreviewed(connection) &&
       (connection.client.type !== 'other' || connection.from === connection.src),
   )
-  const viaVips = recent.flatMap((one) =>
+  const viaVips = recent.flatMap((connection) =>
     balancers
-      .flatMap((balancer) => publishedVips(balancer, one))
-      .map((vip) => ({ ...one, dst: vip.address, port: vip.port || one.port })),
+      .flatMap((balancer) => publishedVips(balancer, connection))
+      .map((vip) => ({ ...connection, dst: vip.address, port: vip.port || connection.port })),
   )
   const reported = [...reports.values()].flatMap(({ talks }) => talks)
   const all = [...recent, ...viaVips, ...reported].map(summaryOf)
@@ -71,7 +71,7 @@ export function previewedConnections(
     ({ server, dnsNames, allowedBy }) => server.type !== 'outside' && dnsNames && allowedBy,
   )
   return {
-    talks: [...new Map(all.map((one) => [Object.values(one).join(), one])).values()],
+    talks: [...new Map(all.map((item) => [Object.values(item).join(), item])).values()],
     isPartial:
       hasSecondLeg || hasDnsEntry || connections.some(isMerged) || incompleteHosts.length > 0,
   }

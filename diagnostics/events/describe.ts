@@ -187,7 +187,7 @@ function describePorts(head: Occurrence, { before, value }: Change<'endpoint'>):
     ['publish', current, old],
   ] as const
   return sides.flatMap(([action, own, other]) => {
-    const list = [...own].filter((one) => !other.has(one))
+    const list = [...own].filter((item) => !other.has(item))
     if (list.length === 0) return []
     const more = list.length - fieldLimits.listEntries
     const ports = list.slice(0, fieldLimits.listEntries).join(' ')

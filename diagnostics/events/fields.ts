@@ -65,9 +65,9 @@ function withoutCommon(from: unknown, to: unknown): readonly unknown[] {
   if (!Array.isArray(from) || !Array.isArray(to)) return [from, to]
   if (Math.max(from.length, to.length) <= limits.listEntries) return [from, to]
   const only = (own: readonly unknown[], other: readonly unknown[]) => {
-    const key = (one: unknown) => (typeof one === 'object' ? JSON.stringify(one) : one)
+    const key = (item: unknown) => (typeof item === 'object' ? JSON.stringify(item) : item)
     const keys = new Set(other.map(key))
-    return ['…', ...own.filter((one) => !keys.has(key(one)))]
+    return ['…', ...own.filter((item) => !keys.has(key(item)))]
   }
   return [only(from, to), only(to, from)]
 }
@@ -107,7 +107,7 @@ function textOf(value: unknown, names: ReadonlyMap<string, string>): string {
 function format(value: unknown, names: ReadonlyMap<string, string>): string {
   if (typeof value !== 'object' || value === null) return names.get(String(value)) ?? String(value)
   if (Array.isArray(value)) {
-    const shown = value.slice(0, limits.listEntries).map((one) => format(one, names))
+    const shown = value.slice(0, limits.listEntries).map((item) => format(item, names))
     const more = value.length - shown.length
     return [...shown, ...(more > 0 ? [`and ${more} more`] : [])].join(' ') || 'none'
   }

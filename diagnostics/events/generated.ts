@@ -26,7 +26,8 @@ export function isReported(kind: Kind): boolean {
 
 /** Returns the changes of a committed batch that a user has made or would ask about. */
 export function withoutGenerated(reader: Reader, all: readonly Change[]): readonly Change[] {
-  const changed = (kind: Kind) => new Set(all.flatMap((one) => (one.kind === kind ? one.id : [])))
+  const changed = (kind: Kind) =>
+    new Set(all.flatMap((change) => (change.kind === kind ? change.id : [])))
   const changes = all.filter(({ kind }) => isReported(kind))
   if (changes.length === 0) return changes
   const endpoints = changed('endpoint')

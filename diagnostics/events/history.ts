@@ -88,7 +88,7 @@ export class EventHistory {
     const { values, damaged } = fromJsonLines(text, isEvent)
     // A write that fails halfway is repeated, so an event may have two lines.
     const earlier = [
-      ...new Map([...older.values, ...values].map((one) => [one.sequence, one])).values(),
+      ...new Map([...older.values, ...values].map((event) => [event.sequence, event])).values(),
     ]
     const last = earlier.at(-1)?.sequence ?? 0
     const newer = this.#events.map((event) => ({ ...event, sequence: last + event.sequence }))

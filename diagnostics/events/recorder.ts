@@ -129,7 +129,7 @@ export class EventRecorder {
   #flush(isForced: boolean): void {
     const first = isForced ? -1 : this.#waiting.findIndex(({ isReady }) => !isReady)
     const ready = this.#waiting.splice(0, first < 0 ? this.#waiting.length : first)
-    const events = ready.map((one) => this.#withNames(one))
+    const events = ready.map((event) => this.#withNames(event))
     this.#history.add(events.filter((event) => !isDoctorsTest(event)))
     if (first < 0) this.#deleted.clear()
   }
@@ -166,7 +166,7 @@ function storedNameOf({ kind, before }: Change): string | undefined {
 function readType(text: string): string {
   const types = [...objectTypes, 'agent', 'problem', 'repair'].sort()
   const typed = text.replaceAll('-', '').toLowerCase()
-  const type = types.find((one) => [one, `${one}s`].some((form) => form.toLowerCase() === typed))
+  const type = types.find((type) => [type, `${type}s`].some((form) => form.toLowerCase() === typed))
   if (type !== undefined) return type
   const what = `unknown event type ${JSON.stringify(text)}`
   throw new ApiError('INVALID_REQUEST', `${what}; use one of ${types.join(', ')}`)

@@ -92,7 +92,7 @@ function withDetails(line: Connection, other: Connection | undefined): Connectio
 }
 
 /** Returns a test for whether one of the containers is the client or the server of a connection. */
-export function involves(containers: readonly ContainerRef[]): (one: Connection) => boolean {
+export function involves(containers: readonly ContainerRef[]): (connection: Connection) => boolean {
   const keyOf = ({ name, host }: ContainerRef) => `${host}\n${name}`
   const keys = new Set(containers.map(keyOf))
   return ({ client, server }) =>
@@ -161,7 +161,7 @@ function peerFinder({ containers, networks }: ClusterInventory) {
     if (name === address)
       return owners.length === 1 && owners[0]?.isInterface ? owners[0] : undefined
     const all = named.get(name) ?? []
-    const exact = all.filter((one) => owners.includes(one))
+    const exact = all.filter((owner) => owners.includes(owner))
     // A container may have had another address before it was restarted.
     const candidates = exact.length > 0 ? exact : all
     return candidates.length === 1
@@ -175,7 +175,7 @@ function peerFinder({ containers, networks }: ClusterInventory) {
     if (container) return { type: 'container', name: container.name, host: container.host }
     if (gateways.has(address)) return { type: 'gateway', name }
     const parsed = parseAddress(name)
-    const isOutside = parsed ? !blocks.some((one) => blockHas(one, parsed)) : name === 'outside'
+    const isOutside = parsed ? !blocks.some((block) => blockHas(block, parsed)) : name === 'outside'
     return { type: isOutside ? 'outside' : 'other', name }
   }
 }

@@ -122,7 +122,7 @@ function describeContainer(
     ...container,
     endpoints,
     pools: memberships,
-    ...recent(sources, (one) => isOwn(one) || isToPool(one)),
+    ...recent(sources, (connection) => isOwn(connection) || isToPool(connection)),
   }
 }
 
@@ -130,7 +130,7 @@ function describeContainer(
 function isOnNetworksOf(
   { networks }: ClusterInventory,
   { endpoints }: ContainerSummary,
-): (one: Connection) => boolean {
+): (connection: Connection) => boolean {
   const own = networks.filter(({ id }) => endpoints.some(({ bridge }) => bridge === id))
   if (own.length === 0 || own.some(({ subnets }) => subnets.length === 0)) return () => true
   const blocks = own.flatMap(({ subnets }) => subnets.flatMap((subnet) => parseBlock(subnet) ?? []))
@@ -142,7 +142,7 @@ function isOnNetworksOf(
 
 function recent(
   { traffic }: DetailsDependencies,
-  isRelevant: (one: Connection) => boolean,
+  isRelevant: (connection: Connection) => boolean,
 ): RecentConnections {
   const all = traffic.connections.filter(isRelevant)
   return {

@@ -150,7 +150,8 @@ export class Inspector implements InspectSource {
     const isLocal = type === 'container' && host === inventory.host
     const running = isLocal ? await listContainersFor(this.#dependencies.docker, name) : []
     const [container, ...others] = running.filter(
-      (one) => one.name === name || (name.length >= idPrefixMin && one.id.startsWith(name)),
+      (container) =>
+        container.name === name || (name.length >= idPrefixMin && container.id.startsWith(name)),
     )
     if (container === undefined) {
       const isStopped =

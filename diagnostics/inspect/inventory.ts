@@ -117,7 +117,7 @@ export function ownerFinder(containers: readonly ContainerSummary[]) {
   return finder(owners, ({ address }) => address)
 }
 
-function finder<T>(all: readonly T[], keyOf: (one: T) => string): (key: string) => readonly T[] {
+function finder<T>(all: readonly T[], keyOf: (item: T) => string): (key: string) => readonly T[] {
   const groups = groupBy(all, keyOf)
   return (key) => groups.get(key) ?? []
 }
@@ -189,7 +189,10 @@ function listContainers(
     if (port?.kind !== 'bridge' || isOfServicePort(id)) return []
     const addresses = endpoint
       ? addressesOfEndpoint(endpoint)
-      : (port.stations ?? []).flatMap((one) => [...one.addresses, ...(one.addresses6 ?? [])])
+      : (port.stations ?? []).flatMap((station) => [
+          ...station.addresses,
+          ...(station.addresses6 ?? []),
+        ])
     const portMappings = endpoint?.publications ?? []
     const summary: EndpointSummary = {
       id,

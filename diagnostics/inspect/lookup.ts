@@ -107,7 +107,7 @@ export function lookUp(inventory: ClusterInventory, request: InspectRequest) {
     ),
   ].find(({ length }) => length > 0)
   if (matches === undefined) return undefined
-  const containers = named.filter((one) => one.type === 'container')
+  const containers = named.filter((subject) => subject.type === 'container')
   const local = containers.filter(({ value }) => value.host === inventory.host)
   // A Swarm service has a pool on each of its networks.
   const pools = matches.flatMap((match) =>
@@ -141,10 +141,10 @@ export function lookUp(inventory: ClusterInventory, request: InspectRequest) {
 export function unknownName(inventory: ClusterInventory, request: InspectRequest): ApiError {
   const { name, type, host } = request
   const all = candidatesOf(inventory)
-  const other = all.find((one) => one.name === name)
+  const other = all.find((subject) => subject.name === name)
   const similar = closest(
     name,
-    all.flatMap((one) => (fits(one, request) && one.name) || []),
+    all.flatMap((subject) => (fits(subject, request) && subject.name) || []),
   )
   const routed = inventory.networks.filter(({ routers }) =>
     routers.some((router) => router.name === name),
@@ -153,7 +153,7 @@ export function unknownName(inventory: ClusterInventory, request: InspectRequest
     ? `there is a ${describe(other)}`
     : routed.length > 0
       ? `it is the router of ${routed
-          .map((one) => `network ${one.name}`)
+          .map((network) => `network ${network.name}`)
           .slice(0, listedMax)
           .join(', ')}`
       : similar

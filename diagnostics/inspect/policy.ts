@@ -91,7 +91,11 @@ export class PolicyDescriber {
     const rules = [replies]
     for (const { id, name = id } of groups) {
       const group = parseMemberChain(chain)?.role === 'from' ? name.replace(/-out$/, '') : name
-      rules.push(...this.#expand(id, (one) => (one === name ? `group ${group}` : `chain ${one}`)))
+      rules.push(
+        ...this.#expand(id, (chainName) =>
+          chainName === name ? `group ${group}` : `chain ${chainName}`,
+        ),
+      )
       if (this.#reachable(id).some(isCatchAll)) return rules
     }
     const isEnforced = groups.length === 0 || groups.some(({ observes }) => !observes)

@@ -12,15 +12,15 @@ export function formatPublished(bindings: readonly PortMapping[]): string[] {
         a.hostPort - b.hostPort,
     )
   const ranges: typeof all = []
-  for (const one of all) {
+  for (const mapping of all) {
     const last = ranges.at(-1)
     const continues =
-      last?.on === one.on &&
-      last.protocol === one.protocol &&
-      last.hostPort + last.count === one.hostPort &&
-      last.port + last.count === one.port
+      last?.on === mapping.on &&
+      last.protocol === mapping.protocol &&
+      last.hostPort + last.count === mapping.hostPort &&
+      last.port + last.count === mapping.port
     if (continues) last.count++
-    else ranges.push(one)
+    else ranges.push(mapping)
   }
   return ranges
     .sort((a, b) => a.hostPort - b.hostPort)

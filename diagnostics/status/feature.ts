@@ -41,7 +41,9 @@ export function startStatus(
   count('metrics-denials', forwarding.traffic, (report) => metrics.countDenied(report))
   count('metrics-lookups', traffic.deniedLookups.reports, (all) => metrics.countLookups(all))
   count('metrics-upcalls', forwarding.timings, (seconds) => metrics.timeUpcalls(seconds))
-  count('metrics-calls', driverCalls, (one) => metrics.timeCall(one.call, one.outcome, one.seconds))
+  count('metrics-calls', driverCalls, (timing) =>
+    metrics.timeCall(timing.call, timing.outcome, timing.seconds),
+  )
   new EventLog(scope, {
     ready: () => describeReady(dependencies),
     record: events.record,

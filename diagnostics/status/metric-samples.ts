@@ -172,7 +172,7 @@ function measureEncryption({ encryption }: StatusSections, from: string): readon
 }
 
 function measureGateways({ sessions = [], vteps }: StatusSections): readonly Measured[] {
-  const bySession = (sampleValue: (one: (typeof sessions)[number]) => number) =>
+  const bySession = (sampleValue: (session: (typeof sessions)[number]) => number) =>
     sessions.map(
       (session): Sample => [{ router: session.router, peer: session.peer }, sampleValue(session)],
     )
@@ -211,8 +211,8 @@ function measureTopology(reader: Reader, names: Names, host: string): readonly M
     ),
   )
   const localCounts = new Map<string, number>()
-  for (const one of referrers(reader, 'endpoint', 'host', host))
-    localCounts.set(one.network, (localCounts.get(one.network) ?? 0) + 1)
+  for (const endpoint of referrers(reader, 'endpoint', 'host', host))
+    localCounts.set(endpoint.network, (localCounts.get(endpoint.network) ?? 0) + 1)
   const containers = [...localCounts].map(
     ([id, count]): Sample => [{ network: networkNameOf(reader, names, id) }, count],
   )

@@ -67,7 +67,7 @@ export class Metrics {
   }
 
   timeUpcalls(seconds: readonly number[]): void {
-    for (const one of seconds) this.#upcalls.observe(one)
+    for (const duration of seconds) this.#upcalls.observe(duration)
   }
 
   timeCall(call: string, outcome: 'ok' | 'error', seconds: number): void {
@@ -144,7 +144,7 @@ export class Metrics {
         this.#samplesOf(this.#byLookup),
       ],
     ]
-    for (const one of all) this.#set(one)
+    for (const sample of all) this.#set(sample)
     return this.#registry.metrics()
   }
 

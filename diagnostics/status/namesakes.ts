@@ -24,7 +24,7 @@ export function describeNamesakes(
     .filter(({ id, host, cni }) => host !== undefined && cni === undefined && names.has(id))
   const pairs = [...groupBy(networks, ({ id }) => names.get(id) ?? '')].flatMap(([name, all]) => {
     const own = all.find(({ host }) => host === hostId)
-    const other = own && all.find((one) => one.host !== hostId && isSeparate(own, one))
+    const other = own && all.find((other) => other.host !== hostId && isSeparate(own, other))
     if (own === undefined || other === undefined) return []
     const network =
       networkNameKey in own.options ? undefined : listed.find(({ id }) => id === own.id)

@@ -248,7 +248,10 @@ export function formatFastPath({ fastPath }: Status): readonly string[] {
 /** Formats the encryption as one line and its warnings, or as no line if it is off. */
 export function formatEncryption({ encryption }: Status): readonly string[] {
   if (encryption === undefined) return []
-  return [summarizeEncryption(encryption), ...encryption.warnings.map((one) => `WARNING ${one}`)]
+  return [
+    summarizeEncryption(encryption),
+    ...encryption.warnings.map((warning) => `WARNING ${warning}`),
+  ]
 }
 
 /** Formats the encryption in full after an empty line. Returns no lines if it is off. */

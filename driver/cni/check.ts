@@ -38,7 +38,7 @@ export function checkAttachment(input: CheckInput): void {
   const link = container.find(ifname)
   if (link === undefined) throw differs(`the container has no interface ${ifname}`)
   if (!link.up) throw differs(`interface ${ifname} is down`)
-  const at = previous.interfaces.findIndex((one) => one.name === ifname && one.sandbox)
+  const at = previous.interfaces.findIndex((link) => link.name === ifname && link.sandbox)
   const { mac = endpoint.mac } = previous.interfaces[at] ?? {}
   if (macText(mac) !== link.mac) throw differs(`interface ${ifname} has ${link.mac}, not ${mac}`)
   checkAddresses(input, at)
@@ -66,10 +66,10 @@ function checkAddresses({ request, container }: CheckInput, at: number): void {
 function checkPorts({ portMappings }: RequestedSettings, { publications }: Endpoint): void {
   for (const { hostPort, containerPort, protocol } of portMappings) {
     const isPublished = publications.some(
-      (one) =>
-        one.port === containerPort &&
-        one.protocol === protocol &&
-        (hostPort === 0 || one.hostPort === hostPort),
+      (publication) =>
+        publication.port === containerPort &&
+        publication.protocol === protocol &&
+        (hostPort === 0 || publication.hostPort === hostPort),
     )
     if (!isPublished)
       throw differs(`port ${hostPort}->${containerPort}/${protocol} is not published`)

@@ -262,7 +262,7 @@ function configure(
   // Podman can disconnect any network, and expects each to have a default route.
   const isReserve = ({ dst }: CniRoute) =>
     routedSiblings(store, endpoint).some(
-      (one) => (dst.includes(':') ? one.address6 : one.address) !== undefined,
+      (sibling) => (dst.includes(':') ? sibling.address6 : sibling.address) !== undefined,
     )
   return routes.filter((route) => {
     if (!isReserve(route) && container.addRoute(ifname, route)) return true

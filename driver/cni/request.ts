@@ -239,7 +239,7 @@ function rejectUnknown(
   prefix = '',
   remedy: (key: string) => string = () => '',
 ): void {
-  const key = Object.keys(values).find((one) => !isKnown(one))
+  const key = Object.keys(values).find((key) => !isKnown(key))
   if (key === undefined) return
   const what = `${prefix}${key.slice(0, 80)}: ${JSON.stringify(values[key])?.slice(0, 200)}`
   throw new CniError('unsupportedField', `unsupported field ${what}${remedy(key.slice(0, 80))}`)
@@ -301,7 +301,7 @@ export function readRequestedSettings(config: CniConfig, request: CniRequest): R
   const ipLists = [
     config.runtimeConfig.ips ?? [],
     own.ips ?? [],
-    (mesos?.ip_addresses ?? []).flatMap((one) => one.ip_address ?? []),
+    (mesos?.ip_addresses ?? []).flatMap((requested) => requested.ip_address ?? []),
     variable === undefined ? [] : variable.split(','),
   ]
   const ports = (mesos?.port_mappings ?? []).map(({ host_port, container_port, protocol }) => ({
@@ -411,7 +411,7 @@ function asOption<In, Out>(parse: (key: string, given: In) => Out) {
 
 /** Parses CNI_ARGS. Unknown keys are rejected unless IgnoreUnknown is set. @throws CniError */
 function readVariables(args: string): ReadonlyMap<string, string> {
-  const variables = new Map(args.split(';').map((one) => split(one, '=')))
+  const variables = new Map(args.split(';').map((pair) => split(pair, '=')))
   const isLenient = /^(1|true)$/i.test(variables.get('IgnoreUnknown') ?? '')
   const known = ['', 'IP', 'MAC', 'IgnoreUnknown']
   const unknown = [...variables.keys()].find((key) => !known.includes(key))

@@ -34,7 +34,7 @@ function isRouted(reader: Reader, { network }: Endpoint): boolean {
 
 /** Returns the container's other attachments that have egress. */
 export function routedSiblings(reader: Reader, endpoint: Endpoint): readonly Endpoint[] {
-  return attachmentsBeside(reader, endpoint).filter((one) => isRouted(reader, one))
+  return attachmentsBeside(reader, endpoint).filter((sibling) => isRouted(reader, sibling))
 }
 
 /** Returns the requests that no other attachment serves. An internal network gives its ports to a routed one. */
@@ -44,9 +44,9 @@ export async function claimPorts<Request extends PortMapping>(
   wanted: readonly Request[],
 ): Promise<readonly Request[]> {
   const holds = ({ publications }: Endpoint, request: Request) =>
-    publications.some((one) => collides(one, request))
-  const holders = attachmentsBeside(store, endpoint).filter((one) =>
-    wanted.some((request) => holds(one, request)),
+    publications.some((publication) => collides(publication, request))
+  const holders = attachmentsBeside(store, endpoint).filter((sibling) =>
+    wanted.some((request) => holds(sibling, request)),
   )
   const yielding = holders.filter((holder) => isRouted(store, endpoint) && !isRouted(store, holder))
   if (yielding.length > 0)
@@ -54,7 +54,7 @@ export async function claimPorts<Request extends PortMapping>(
       for (const { id } of yielding) publish(draft, id, [])
     })
   const keeping = holders.filter((holder) => !yielding.includes(holder))
-  return wanted.filter((request) => !keeping.some((one) => holds(one, request)))
+  return wanted.filter((request) => !keeping.some((sibling) => holds(sibling, request)))
 }
 
 /** Moves the ports of an attachment to the one that will have the default route after its removal. */

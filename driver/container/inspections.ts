@@ -133,9 +133,11 @@ export class Inspections {
     if (inspection === undefined) return true
     const listed = new Set(endpoints.map((endpoint) => endpoint.id))
     const inspected = inspection.networks.flatMap(({ endpoint }) => endpoint || [])
-    const unlisted = inspected.filter((one) => !listed.has(one))
+    const unlisted = inspected.filter((endpoint) => !listed.has(endpoint))
     // An endpoint that is missing from a listing may still exist.
-    if (unlisted.some((one) => this.#dependencies.store.get('endpoint', one) !== undefined))
+    if (
+      unlisted.some((endpoint) => this.#dependencies.store.get('endpoint', endpoint) !== undefined)
+    )
       return false
     return inspection.name !== name || unlisted.length > 0 || inspected.length !== listed.size
   }

@@ -203,7 +203,7 @@ function withoutWithdrawn(members: readonly Member[], owners: NameOwners): reado
 /** Returns the addresses on a container's bridges by `NAME` and by `NAME.dns.podman`. */
 function tableOf({ byBridge }: Directory, own: readonly Member[]): NameTable {
   const table = new Map<string, string[]>()
-  for (const bridge of new Set(own.map((one) => one.bridge)))
+  for (const bridge of new Set(own.map((network) => network.bridge)))
     for (const { endpoint, names } of byBridge.get(bridge)?.slice(0, limits.containers) ?? []) {
       const addresses = addressesOfEndpoint(endpoint)
       for (const name of new Set(names.map((name) => name.toLowerCase())))

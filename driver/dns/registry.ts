@@ -115,7 +115,7 @@ export function affectsNames({ store, host }: HostContext, change: Change): bool
     if (owner === host || found === undefined) return true
     const neighbors = marked(store, 'network', deviceMark('bridge', found.bridge))
     return [...neighbors, ...networksAround(store, found)].some(
-      (one) => (one.host ?? host) === host,
+      (network) => (network.host ?? host) === host,
     )
   }
   if (kind === 'addressGroup') return before === undefined
@@ -227,7 +227,7 @@ export async function writeNames(
     // A Swarm's worker lists only the networks of its own tasks.
     ...store.list('network').filter(({ swarm }) => swarm && store.list('host').length > 1),
   ]
-  for (const id of new Set([...detailed, ...others.map((one) => one.id)]))
+  for (const id of new Set([...detailed, ...others.map((network) => network.id)]))
     want(id, [networkNames.get(id) ?? ''])
   for (const { networks, service } of containers)
     for (const network of networks)

@@ -67,7 +67,7 @@ export function answerUnrouted(scope: Scope, dependencies: UnroutedDependencies)
       const wanted = await findSandboxes(dependencies)
       closeOthers(wanted)
       const errors: unknown[] = []
-      for (const sandbox of wanted.filter((one) => !servers.has(one)))
+      for (const sandbox of wanted.filter((server) => !servers.has(server)))
         try {
           servers.set(sandbox, await serve(dependencies, sandbox))
         } catch (error) {

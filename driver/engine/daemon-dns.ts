@@ -33,7 +33,7 @@ export function readDaemonDns(dockerSocket: string, proc = '/proc'): DaemonDns {
     const listOf = (key: string) =>
       [...valuesOf(words, `--${key}`), settings[key]]
         .flat()
-        .flatMap((one) => (typeof one === 'string' ? one.split(',') : []))
+        .flatMap((value) => (typeof value === 'string' ? value.split(',') : []))
     const changedMs = (path: string) => statSync(path, { throwIfNoEntry: false })?.mtimeMs ?? 0
     const isInForce = settings.dns === undefined || changedMs(file) <= changedMs(pidFile)
     const instance = isRunning && { instance: `${pid} ${changedMs(pidFile)}` }

@@ -71,7 +71,7 @@ export async function subscribe(
 function readEvent(line: string): DockerEvent {
   try {
     const { Type, Action, Actor }: Message = JSON.parse(line)
-    const type = types.find((one) => one === Type) ?? 'any'
+    const type = types.find((known) => known === Type) ?? 'any'
     return { type, action: Action, id: Actor?.ID || undefined, attributes: Actor?.Attributes }
   } catch {
     return { type: 'any' }

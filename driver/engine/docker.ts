@@ -421,14 +421,14 @@ async function readNetworks(
   { driver, expected, unchanged }: NetworkRequest,
 ): Promise<DockerNetwork[]> {
   const list = await query('its networks', async () => (await docker.listNetworks()).map(describe))
-  const listed = new Map(list.map((one) => [one.id, one]))
-  const known = new Map(unchanged.map((one) => [one.id, one]))
+  const listed = new Map(list.map((item) => [item.id, item]))
+  const known = new Map(unchanged.map((item) => [item.id, item]))
   const matching = list.filter(
-    (one) =>
-      isDriver(one.driver, driver) ||
-      isDriver(one.ipamDriver, driver) ||
+    (network) =>
+      isDriver(network.driver, driver) ||
+      isDriver(network.ipamDriver, driver) ||
       // A network that only holds a configuration has no driver.
-      (one.options !== undefined && one.driver !== 'null'),
+      (network.options !== undefined && network.driver !== 'null'),
   )
   let outage: DockerError | undefined
   const inspect = async (id: string): Promise<DockerNetwork | undefined> => {

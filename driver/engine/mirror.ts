@@ -197,8 +197,8 @@ export class DockerMirror {
   isExpected(): boolean {
     const { client, store, host } = this.#dependencies
     if (client.hasSocket()) return true
-    const isFromDocker = (one: { host?: string | undefined; cni?: unknown }) =>
-      one.host === host && one.cni === undefined
+    const isFromDocker = (object: { host?: string | undefined; cni?: unknown }) =>
+      object.host === host && object.cni === undefined
     const endpoints = referrers(store, 'endpoint', 'host', host)
     return endpoints.some(isFromDocker) || store.list('network').some(isFromDocker)
   }

@@ -189,8 +189,8 @@ export function followPorts(scope: Scope, context: DriverState, names: Names): v
   const isGone = (change: Change) =>
     change.kind === 'endpoint' && has(change.before) && !has(change.value)
   const reserve = async () => {
-    for (const one of publishedHere(context)) {
-      const reason = await ports.reserve(one)
+    for (const published of publishedHere(context)) {
+      const reason = await ports.reserve(published)
       if (reason !== undefined)
         warn(
           `${reason}; a container publishes this port, so that process receives no traffic on it`,

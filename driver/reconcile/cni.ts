@@ -55,7 +55,7 @@ export function findAttachmentProblems(snapshot: Snapshot): readonly Symptom[] {
 function withoutLink({ store, host, links }: Snapshot): readonly Endpoint[] {
   const names = new Set(links.map((link) => link.name))
   return referrers(store, 'endpoint', 'host', host).filter(
-    (one) => one.cni !== undefined && !contains(names, one.interface),
+    (endpoint) => endpoint.cni !== undefined && !contains(names, endpoint.interface),
   )
 }
 

@@ -40,7 +40,7 @@ async function addWildcard(state: DriverState, id: string): Promise<void> {
       const wide = { ...mapping, hostAddress: everyAddress }
       const isWidened =
         endpoint !== undefined &&
-        deferred.some((one) => isDeepStrictEqual(one, mapping)) &&
+        deferred.some((other) => isDeepStrictEqual(other, mapping)) &&
         publisherOf(store, endpoint, wide) === undefined &&
         (await ports.reserve(wide)) === undefined
       mappings.push(isWidened ? wide : mapping)

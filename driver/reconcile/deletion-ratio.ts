@@ -14,15 +14,15 @@ export function shareOfDocker(snapshot: Snapshot, findings: readonly Finding[]):
   const counts = {
     networks: store.list('network').filter((network) => isReconciledHere(snapshot, network)).length,
     endpoints: referrers(store, 'endpoint', 'host', host)
-      .filter((one) => one.cni === undefined)
-      .filter((one) => contains(attached, one.interface)).length,
+      .filter((endpoint) => endpoint.cni === undefined)
+      .filter((endpoint) => contains(attached, endpoint.interface)).length,
     pools: new Set(
       store.list('address').flatMap((address) => (address.gateway ? [] : address.pool)),
     ).size,
   }
   const goneOf = (kind: Finding['kind']) => {
-    const isCounted = (one: Finding) => one.inUse === true || one.kind === 'network'
-    return findings.filter((one) => one.kind === kind && isCounted(one)).length
+    const isCounted = (finding: Finding) => finding.inUse === true || finding.kind === 'network'
+    return findings.filter((finding) => finding.kind === kind && isCounted(finding)).length
   }
   const gone = {
     networks: goneOf('network'),

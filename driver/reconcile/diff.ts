@@ -190,7 +190,7 @@ function attachedAddresses(snapshot: Snapshot) {
     endpointsHere(snapshot)
       .filter((endpoint) => isAttached(valueAt(links, endpoint.interface)))
       .flatMap(({ network, address, address6 }) =>
-        [address, address6].map((one) => `${network} ${one?.split('/')[0]}`),
+        [address, address6].map((cidr) => `${network} ${cidr?.split('/')[0]}`),
       ),
   )
   return (users: readonly DockerNetwork[], address: string): boolean =>
@@ -206,11 +206,11 @@ function isUsedByOtherHost(
   allocated: readonly Address[],
 ): boolean {
   const others = [...allocated, ...store.list('network').filter((network) => has(network, subnet))]
-  return others.some((one) => one.host !== undefined && one.host !== host)
+  return others.some((other) => other.host !== undefined && other.host !== host)
 }
 
 function has({ subnets, subnets6 }: Network, subnet: string): boolean {
-  return [...subnets, ...subnets6].some((one) => one.subnet === subnet)
+  return [...subnets, ...subnets6].some((range) => range.subnet === subnet)
 }
 
 /**

@@ -40,7 +40,7 @@ function isFull({ store }: Snapshot, network: DockerNetwork): boolean {
     .flatMap(({ bits, first, last }) => [first, last].map((value) => ({ bits, value })))
   return ranges.every((range) => {
     const taken = new Set(
-      [...used, ...ends].filter((one) => blockHas(range, one)).map(({ value }) => value),
+      [...used, ...ends].filter((address) => blockHas(range, address)).map(({ value }) => value),
     )
     return BigInt(taken.size) > range.last - range.first
   })

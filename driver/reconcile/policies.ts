@@ -59,8 +59,8 @@ export function upgradeLists(
   { store, host }: Pick<DriverState, 'store' | 'host'>,
 ): void {
   const shared = (reader: Reader) =>
-    referrers(reader, 'endpoint', 'host', host).filter((one) =>
-      directions.some((direction) => sharedEntriesOf(reader, one, direction).length > 0),
+    referrers(reader, 'endpoint', 'host', host).filter((endpoint) =>
+      directions.some((direction) => sharedEntriesOf(reader, endpoint, direction).length > 0),
     )
   const isExpanded = ({ kind, value, before }: Change) =>
     kind === 'endpoint' &&

@@ -16,7 +16,7 @@ import type { RunningContainer } from './inventory.ts'
 export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
   const { store, driver, docker = [], containers = [], selector } = snapshot
   const serviceOf = (endpoint: Endpoint) => selector?.serviceOf(endpoint)
-  const listed = new Map(docker.map((one) => [one.id, one]))
+  const listed = new Map(docker.map((network) => [network.id, network]))
   const stored = storedNames(store)
   const networkName = (id: string) => listed.get(id)?.name ?? stored.get(id)
   const isForeign = (id: string) =>
@@ -29,11 +29,11 @@ export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
   const ofContainers = containers.flatMap((container) => {
     const { extraHosts, exposed } = container.config ?? {}
     const facts = { networkName, serviceOf, extraHosts, exposed }
-    const problems = container.endpoints.flatMap((one) => {
-      const endpoint = store.get('endpoint', one.id)
+    const problems = container.endpoints.flatMap((attachment) => {
+      const endpoint = store.get('endpoint', attachment.id)
       if (endpoint !== undefined) return findListProblems(store, endpoint, container.name, facts)
-      return isForeign(one.network) && !isRoutingMesh(container, one)
-        ? findForeignProblems(store, container, one)
+      return isForeign(attachment.network) && !isRoutingMesh(container, attachment)
+        ? findForeignProblems(store, container, attachment)
         : []
     })
     return problems.map((problem) => {

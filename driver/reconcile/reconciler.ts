@@ -184,7 +184,9 @@ export class Reconciler {
     const { before, link } = event
     if (link?.up === true && link.name === before.name) return false
     const { store, host } = this.#dependencies.state
-    return referrers(store, 'binding', 'host', host).some((one) => one.interface === before.name)
+    return referrers(store, 'binding', 'host', host).some(
+      (binding) => binding.interface === before.name,
+    )
   }
 
   /** Returns the delay until the next pass. */
@@ -254,7 +256,7 @@ export class Reconciler {
       )
     }
     const settled = found.filter(
-      ({ id, others = [] }) => ![id, ...others].some((one) => recent.has(one)),
+      ({ id, others = [] }) => ![id, ...others].some((objectId) => recent.has(objectId)),
     )
     this.#hasSkipped ||= settled.length < found.length
     this.#symptoms.update(settled, this.#now())

@@ -44,7 +44,8 @@ export async function findSandboxProblems(
     if (typeof state !== 'object') continue
     const holderOf = (endpoint: Endpoint, address: string) => {
       const holder = holders.get(keyOf(store, endpoint, address))
-      if (holder === undefined || own.some((one) => one.id === holder.id)) return undefined
+      if (holder === undefined || own.some((endpoint) => endpoint.id === holder.id))
+        return undefined
       const name = names.get(holder.id) ?? store.get('dockerName', holder.id)?.names[0]
       return `container ${name ?? holder.id.slice(0, 12)}`
     }

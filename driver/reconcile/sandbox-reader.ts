@@ -33,7 +33,9 @@ export function sandboxReader(enter: Sandboxes['enter']): ReadSandbox {
         interfaces: links.list().map(({ name, mac, up, carrier }) => ({
           mac,
           isUp: up && carrier !== false,
-          addresses: all.flatMap((one) => (one.interface === name ? addressOf(one.cidr) : [])),
+          addresses: all.flatMap((address) =>
+            address.interface === name ? addressOf(address.cidr) : [],
+          ),
         })),
         gatewayRoutes: routes.flatMap(({ dst, gateway }) =>
           gateway !== undefined || /\/[01]$/.test(dst) ? dst : [],

@@ -98,7 +98,7 @@ function findProblems({ store, host, defaultEgress }: State, names: Names): read
     return gap === undefined ? [] : { gap, container: displayName(endpoint.id, names) }
   })
   const unenforced = [...new Set(found.map(({ gap }) => gap))].map((gap): Problem => {
-    const all = found.filter((one) => one.gap === gap)
+    const all = found.filter((finding) => finding.gap === gap)
     const containers = [...new Set(all.map(({ container }) => container))].sort()
     return { code: 'default-egress-unenforced', containers, gap }
   })

@@ -41,8 +41,8 @@ export class Symptoms {
 
   /** The confirmed problems. All networks that the store lacks have one cause, so they are one problem. */
   get problems(): readonly Problem[] {
-    const all = [...this.#seen.values()].flatMap((one) =>
-      one.isConfirmed ? one.symptom.problem : [],
+    const all = [...this.#seen.values()].flatMap((sighting) =>
+      sighting.isConfirmed ? sighting.symptom.problem : [],
     )
     const unknown = all.filter((problem) => problem.code === 'networks-not-in-store')
     if (unknown.length === 0) return all

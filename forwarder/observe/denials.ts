@@ -362,8 +362,8 @@ export class Denials {
     const sizeOf = ({ place }: Known) => this.#perPort.get(place) ?? 0
     const precedes = (a: Known, b: Known) => (sizeOf(b) - sizeOf(a) || a.lastMs - b.lastMs) < 0
     let oldest: readonly [string, Known] | undefined
-    for (const one of this.#known)
-      if (oldest === undefined || precedes(one[1], oldest[1])) oldest = one
+    for (const record of this.#known)
+      if (oldest === undefined || precedes(record[1], oldest[1])) oldest = record
     if (oldest !== undefined) this.#forget(...oldest)
   }
 

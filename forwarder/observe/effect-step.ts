@@ -28,7 +28,7 @@ export function effectStep(effect: Effect): EffectStep | undefined {
       return { code: 'send-neighbor-advertisement', port: effect.port.id }
     case 'advertiseRouter':
       return { code: 'send-router-advertisement', port: effect.port.id }
-    case 'refusal':
+    case 'rejection':
       return { code: 'send-rejection', port: effect.port.id }
     case 'dhcp': {
       const { lease } = effect

@@ -109,7 +109,7 @@ function deliveryOf(topology: VirtualTopology, sim: Simulation): Delivered | und
     if (!extractKey(frame, port, key)) return []
     const behindVtep = tunnel && topology.vteps.portAt(tunnel.dst, tunnel.id)
     const remote =
-      tunnel && readKey(tunnel.id, (one) => (one === remoteKey ? end : undefined))?.port
+      tunnel && readKey(tunnel.id, (key) => (key === remoteKey ? end : undefined))?.port
     const receiver = tunnel === undefined ? topology.portOf(port)?.id : (behindVtep ?? remote)
     if (receiver !== end) return []
     return { receiver: end, frame, key, isRemote: tunnel !== undefined && behindVtep === undefined }

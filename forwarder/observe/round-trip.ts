@@ -155,7 +155,9 @@ function trackedZones({ actions, actionCount }: Simulation): readonly number[] {
 }
 
 function entriesLeftBy({ effects }: Simulation): readonly StateEntry[] {
-  return effects.flatMap((one) => (one.kind === 'addState' && !one.instead ? [one.entry] : []))
+  return effects.flatMap((effect) =>
+    effect.kind === 'addState' && !effect.instead ? [effect.entry] : [],
+  )
 }
 
 /** Runs `work` with temporary entries in flow state. */

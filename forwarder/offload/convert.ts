@@ -30,8 +30,8 @@ export function endsOfKey({
   ports,
   entry: { book },
 }: StateKey): ConnectionTuple | undefined {
-  const [from, to] = [src, dst].map((one) =>
-    book === undefined ? [one, 0, 0, 0] : book.wordsOf(one),
+  const [from, to] = [src, dst].map((address) =>
+    book === undefined ? [address, 0, 0, 0] : book.wordsOf(address),
   )
   return (
     from && to && { src: Uint32Array.from(from), dst: Uint32Array.from(to), ports: ports >>> 0 }
@@ -77,8 +77,8 @@ export function entryOf(
   const { key, flags, leftMs } = connection
   const protocol = connectionProtocol(key)
   const book = isIpv6Connection(key) ? zone.state.book : undefined
-  const numberOf = (one: Uint32Array) =>
-    book?.numberOf(word(one, 0), word(one, 1), word(one, 2), word(one, 3)) ?? word(one, 0)
+  const numberOf = (words: Uint32Array) =>
+    book?.numberOf(word(words, 0), word(words, 1), word(words, 2), word(words, 3)) ?? word(words, 0)
   const sideOf = (kind: KeyKind, { src, dst, ports }: ConnectionTuple): Side => ({
     kind,
     ports,

@@ -122,8 +122,9 @@ export class PlacementTable implements Placement {
   }
 }
 
-function without(one: Placement, other: Placement): Moves['come'] {
-  const only = (name: keyof Placement) => [...one[name]].filter((zone) => !other[name].has(zone))
+function without(placement: Placement, other: Placement): Moves['come'] {
+  const only = (name: keyof Placement) =>
+    [...placement[name]].filter((zone) => !other[name].has(zone))
   return { limited: only('limited'), tracked: only('tracked'), translated: only('translated') }
 }
 

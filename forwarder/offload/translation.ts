@@ -119,15 +119,15 @@ export function entriesOf(all: readonly Placed[], nowMs: number): readonly State
   const sources = new Map(
     all
       .filter(({ which }) => which === 'source')
-      .map((one) => [nameOf(one, originOf(one.connection)), one.connection.translated]),
+      .map((placed) => [nameOf(placed, originOf(placed.connection)), placed.connection.translated]),
   )
-  return all.flatMap((one) => {
-    const { connection, zone, which } = one
+  return all.flatMap((placed) => {
+    const { connection, zone, which } = placed
     const { translated = originOf(connection) } = connection
     const isUnchanged = isSameEnds(originOf(connection), translated)
     // Flow state has no entry for a direct connection to a pool member that has kept its port.
     if (which === 'source' || (which === 'balance' && isUnchanged)) return []
-    const afterNat = which === 'balance' ? sources.get(nameOf(one, translated)) : undefined
+    const afterNat = which === 'balance' ? sources.get(nameOf(placed, translated)) : undefined
     const kinds = kindsOf(which, isUnchanged)
     return [entryOf(connection, zone, kinds, nowMs, afterNat ?? translated)]
   })
@@ -140,9 +140,9 @@ function kindsOf(which: CtZone, isUnchanged: boolean): readonly [KeyKind, KeyKin
 }
 
 /** Returns whether two tuples are equal. */
-export function isSameEnds(one: ConnectionTuple, other: ConnectionTuple): boolean {
+export function isSameEnds(tuple: ConnectionTuple, other: ConnectionTuple): boolean {
   const { src, dst, ports } = other
-  return one.ports === ports && isSameAddress(one.src, src) && isSameAddress(one.dst, dst)
+  return tuple.ports === ports && isSameAddress(tuple.src, src) && isSameAddress(tuple.dst, dst)
 }
 
 function isOwn(port: VirtualPort | undefined, { book }: StateEntry, address: Uint32Array): boolean {

@@ -142,10 +142,10 @@ export class Exploration {
     const { side, internal } = this.#open ?? {}
     if (side === undefined || internal === undefined) return
     const field = { side, isIpv6: etherType(start) === etherTypeIpv6 }
-    const decides = (address: bigint) => (one: GuardedPrediction) =>
-      guardedAddress(one.mask, field) === 0n
-        ? rangeAt(address, one.guard?.addresses ?? []) === undefined
-        : guardedAddress(one.key, field) === address
+    const decides = (address: bigint) => (pass: GuardedPrediction) =>
+      guardedAddress(pass.mask, field) === 0n
+        ? rangeAt(address, pass.guard?.addresses ?? []) === undefined
+        : guardedAddress(pass.key, field) === address
     const tried = new Set<bigint>()
     for (const subnets of this.#subnets)
       for (const address of subnets.flatMap(samplesOf)) {
@@ -199,14 +199,14 @@ export class Exploration {
           for (const range of ranges)
             queue.set(`${range.first}-${range.last}`, [Number(range.first), Number(range.last)])
         }
-        port = Math.min(...passes.map((one) => nextPortAfter(port, one)))
+        port = Math.min(...passes.map((pass) => nextPortAfter(port, pass)))
       }
   }
 
   #find(key: FlowKey): readonly GuardedPrediction[] | undefined {
-    return this.#covered.find((one) =>
-      one.passes.every(
-        ({ mask, guard }) => matches(key, one.key, mask) && (!guard || passesGuard(key, guard)),
+    return this.#covered.find((covered) =>
+      covered.passes.every(
+        ({ mask, guard }) => matches(key, covered.key, mask) && (!guard || passesGuard(key, guard)),
       ),
     )?.passes
   }

@@ -63,21 +63,21 @@ export class MarkRenewal {
   }
 
   step(): void {
-    for (const one of this.#waiting.splice(-slice)) {
+    for (const connection of this.#waiting.splice(-slice)) {
       const { ports, zones } = this.#topology
-      const port = valueAt(ports, zones.ofDatapath(one.zone)?.zone.id)
-      const side = (one.mark & openedBy.mask) >>> 0
+      const port = valueAt(ports, zones.ofDatapath(connection.zone)?.zone.id)
+      const side = (connection.mark & openedBy.mask) >>> 0
       // The next reply shows which side has opened a connection without one.
       if (port === undefined || side === 0) continue
       const isOfPeer = side === openedBy.peer
-      const reply = replyOf(one)
+      const reply = replyOf(connection)
       if (!allowsRequest(this.#sim, port, reply, isOfPeer)) continue
       if (unknownFields.some((name) => readField(this.#sim.mask, name) !== 0)) continue
       const mark = markOf(port, isOfPeer ? 'peer' : 'workload')
       const frame = composeFrame(reply)
       // A connection of the other side may have taken the entry.
-      if (this.#connections.verdict(frame, one.zone, mark) === 'stale')
-        this.#connections.setMark(frame, one.zone, mark)
+      if (this.#connections.verdict(frame, connection.zone, mark) === 'stale')
+        this.#connections.setMark(frame, connection.zone, mark)
     }
   }
 }

@@ -190,7 +190,8 @@ export function predictAdvertisement(
   tags.push(...sim.tags.slice(0, sim.tagCount))
   const rest = flowActions(sim)
   const isDirect = rest.every(
-    (one) => one.kind === 'meter' || (one.kind === 'output' && one.port === inPort(key)),
+    (action) =>
+      action.kind === 'meter' || (action.kind === 'output' && action.port === inPort(key)),
   )
   if (!isSent || !isDirect || sim.context.unkeyed || !isPassive(sim)) return none
   const actions: readonly Action[] = [

@@ -42,7 +42,7 @@ export class FlowPreparation {
       topology,
       flows,
       peers: this.#peers,
-      admits: (one) => senders?.admitEarly(one) ?? true,
+      admits: (sender) => senders?.admitEarly(sender) ?? true,
     })
     this.#flows = new FlowRenewal(dependencies)
     this.#marks = datapath.connections && new MarkRenewal(datapath.connections, topology)
@@ -83,7 +83,7 @@ export class FlowPreparation {
   }
 
   #nextPart(): Preparer | FlowRenewal | MarkRenewal | undefined {
-    return [this.#preparer, this.#flows, this.#marks].find((one) => one?.hasWork === true)
+    return [this.#preparer, this.#flows, this.#marks].find((stage) => stage?.hasWork === true)
   }
 
   /** Looks for work that changes have left. Call it about once a second. */
@@ -102,7 +102,7 @@ export class FlowPreparation {
   problems(nowMs: number): readonly Problem[] {
     const { topology, flows, datapath } = this.#dependencies
     const namesOf = (vports: readonly number[]) =>
-      vports.flatMap((one) => topology.portOf(one)?.id ?? topology.tunnelOf(one)?.name ?? [])
+      vports.flatMap((vport) => topology.portOf(vport)?.id ?? topology.tunnelOf(vport)?.name ?? [])
     const problems: readonly (Problem & { readonly ports: readonly string[] })[] = [
       ...[...(this.#preparer?.unprepared ?? [])].map(
         ([bound, ports]) => ({ code: 'flows-unprepared', bound, ports: [...ports] }) as const,

@@ -117,7 +117,8 @@ export class Preparer {
       for (const port of ports) found.set(bound, (found.get(bound) ?? new Set()).add(port))
     }
     for (const [{ ports, owner }, bounds] of this.#tasks.limited)
-      for (const one of bounds) add(one, sharedBounds.includes(one) ? ports : (owner?.() ?? ports))
+      for (const bound of bounds)
+        add(bound, sharedBounds.includes(bound) ? ports : (owner?.() ?? ports))
     for (const { ports } of this.#tasks.blocked) add('flows', ports)
     for (const { members, hasMoreRemotes } of this.#scopes.values())
       for (const [{ id }, { isLocal, isPaired }] of members)
@@ -138,7 +139,7 @@ export class Preparer {
   /** Repeats the tasks that the flows of others have left without room. Call it when there is more room. */
   retry(): void {
     for (const [task, bounds] of this.#tasks.limited)
-      if (sharedBounds.some((one) => bounds.has(one))) this.#tasks.repeat(task)
+      if (sharedBounds.some((bound) => bounds.has(bound))) this.#tasks.repeat(task)
   }
 
   /**
@@ -359,7 +360,7 @@ export class Preparer {
 
 /** Returns the chains that filter a port's traffic. */
 export function chainsOf({ inbound, outbound }: VirtualBridgePort): readonly VirtualChain[] {
-  return [inbound, outbound].flatMap((one) => one?.summary?.chains ?? one ?? [])
+  return [inbound, outbound].flatMap((chain) => chain?.summary?.chains ?? chain ?? [])
 }
 
 function rulesOf(port: VirtualBridgePort): number {

@@ -74,8 +74,8 @@ export class Tasks {
   /** The tasks that wait for room in the flow table. */
   get blocked(): readonly Task[] {
     return this.#turns.flatMap((accounts, rank) =>
-      [...accounts].flatMap((one) =>
-        this.#hasRoom(one, rank) ? [] : [...(one.waiting[rank] ?? [])],
+      [...accounts].flatMap((account) =>
+        this.#hasRoom(account, rank) ? [] : [...(account.waiting[rank] ?? [])],
       ),
     )
   }
@@ -131,7 +131,7 @@ export class Tasks {
     if (turns?.delete(task.account) === true) turns.add(task.account)
     const changed = new Set<Tag>()
     const steps = task.run((tags) => {
-      const isCurrent = changed.size < limits.changes && ![...changed].some((one) => tags.has(one))
+      const isCurrent = changed.size < limits.changes && ![...changed].some((tag) => tags.has(tag))
       if (!isCurrent) this.repeat(task)
       return isCurrent
     })

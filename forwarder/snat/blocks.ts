@@ -112,9 +112,9 @@ export class NatBlocks {
       return { code: 'nat-ports-reserved', ...share, ...this.#list(equalHosts) }
     const holders = natShares
       .zoneShares(zone)
-      .shares.filter((one) => one.host !== host)
+      .shares.filter((share) => share.host !== host)
       .sort((a, b) => countPorts(b.blocks) - countPorts(a.blocks))
-      .map((one) => one.host)
+      .map((share) => share.host)
     if (holders.length === 0) return undefined
     return { code: 'nat-ports-held-elsewhere', ...share, ...this.#list(holders) }
   }

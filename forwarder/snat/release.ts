@@ -45,9 +45,10 @@ export class NatRelease {
     const { natShares, host } = this.#topology
     const zones = new Set(this.#held.keys())
     for (const [zone, shares] of natShares.shares)
-      if ([...shares.keys()].some((one) => one === host || this.#isSilent(one))) zones.add(zone)
+      if ([...shares.keys()].some((holder) => holder === host || this.#isSilent(holder)))
+        zones.add(zone)
     const orphaned = [...natShares.reserves.values()]
-      .filter((one) => natShares.nameOf(one.host) === undefined)
+      .filter((reserve) => natShares.nameOf(reserve.host) === undefined)
       .flatMap(({ blocks }) => blocks)
     const everywhere = isFirst ? [allPorts] : orphaned
     const isMeant = (zone: string) => everywhere.length > 0 || zones.has(zone)

@@ -237,7 +237,7 @@ class Received {
     const last = number - limits.remembered
     // After a large jump, filtering the set is cheaper than deleting each number.
     if (above > limits.remembered)
-      this.#numbers = new Set([...this.#numbers].filter((one) => one > last))
+      this.#numbers = new Set([...this.#numbers].filter((number) => number > last))
     else for (let old = from; old <= last; old++) this.#numbers.delete(old)
   }
 

@@ -59,13 +59,13 @@ export function mergeEntry(
     const found = findKey(zone, key)
     if (found !== undefined) rivals.add(found.entry)
   }
-  for (const one of rivals) {
-    if (isSameEntry(one, remote)) return mergeSame(one, record, sender, seenMs, tags)
+  for (const rival of rivals) {
+    if (isSameEntry(rival, remote)) return mergeSame(rival, record, sender, seenMs, tags)
     // The message is outdated, because its sender has since sent a newer one.
-    if (isLate(one, sender)) return ignored
-    if (!yields(one, remote, seenMs)) return { kind: 'kept', entry: one }
+    if (isLate(rival, sender)) return ignored
+    if (!yields(rival, remote, seenMs)) return { kind: 'kept', entry: rival }
   }
-  for (const one of rivals) zone.state.remove(one, tags)
+  for (const rival of rivals) zone.state.remove(rival, tags)
   zone.state.add(remote, seenMs, tags)
   // The table is full.
   if (remote.place < 0) return ignored
@@ -116,8 +116,9 @@ function share(entry: StateEntry, record: EntryRecord, { from, epoch, number }: 
 /** Looks up a key in a zone. */
 export function findKey(zone: Zone, { zone: word, src, dst, ports, entry }: StateKey) {
   const kind = (word >>> 8) & 7
-  for (const one of [0, 1, 2, 3, 4, 5, 6] as const)
-    if (one === kind) return zone.state.find(entry.zoneNumber, one, entry.protocol, src, dst, ports)
+  for (const known of [0, 1, 2, 3, 4, 5, 6] as const)
+    if (known === kind)
+      return zone.state.find(entry.zoneNumber, known, entry.protocol, src, dst, ports)
   return undefined
 }
 

@@ -100,7 +100,7 @@ const kinds = { records: 1, ack: 2 } as const
 const recordKinds = { entry: 1, stick: 2, fetch: 3, done: 4 } as const
 const zoneKinds: readonly ZoneKind[] = ['port', 'bridge', 'router']
 const flagIpv6 = 0x80
-const flagsOfEntry = Object.values(entryFlags).reduce((all: number, one) => all | one, 0)
+const flagsOfEntry = Object.values(entryFlags).reduce((all: number, flag) => all | flag, 0)
 const headSize = 6
 const recordsHeaderSize = headSize + 4 + 1 + 1
 

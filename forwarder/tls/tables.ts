@@ -157,11 +157,14 @@ export class TlsTables {
     for (const [id, table] of this.#tables) {
       const port = this.#portOf(id)
       if (port?.tls !== table) {
-        for (const one of table.entries()) if (isSilent(one)) this.#onSilent(id, one)
+        for (const connection of table.entries())
+          if (isSilent(connection)) this.#onSilent(id, connection)
         this.#tables.delete(id)
       } else if (table.size === 0) this.#tables.delete(id)
       else if (!table.isPassive) this.#sweep(port, limits.sweptInTime)
-      else for (const one of table.entries()) if (one.lastMs <= earliestMs) this.#expire(port, one)
+      else
+        for (const connection of table.entries())
+          if (connection.lastMs <= earliestMs) this.#expire(port, connection)
     }
   }
 

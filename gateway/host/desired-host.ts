@@ -107,8 +107,12 @@ export class DesiredHost {
       this.#byRouter.set(router, found)
       this.#routerByInterface.set(found.uplink.interface, router)
     }
-    const udpPorts = changed.flatMap((one) => (one.protocol === 'udp' ? one.hostPort : []))
-    const tcpPorts = removed.flatMap((one) => (one.protocol === 'tcp' ? one.hostPort : []))
+    const udpPorts = changed.flatMap((mapping) =>
+      mapping.protocol === 'udp' ? mapping.hostPort : [],
+    )
+    const tcpPorts = removed.flatMap((mapping) =>
+      mapping.protocol === 'tcp' ? mapping.hostPort : [],
+    )
     return { router, before, uplink, udpPorts, tcpPorts }
   }
 }
@@ -124,8 +128,12 @@ function changedMappings(
   const shorter = Math.min(before.length, now.length)
   while (start < shorter && before[start] === now[start]) start++
   while (end < shorter - start && before.at(-1 - end) === now.at(-1 - end)) end++
-  const removed = new Map(before.slice(start, before.length - end).map((one) => [keyOf(one), one]))
-  const added = now.slice(start, now.length - end).filter((one) => !removed.delete(keyOf(one)))
+  const removed = new Map(
+    before.slice(start, before.length - end).map((mapping) => [keyOf(mapping), mapping]),
+  )
+  const added = now
+    .slice(start, now.length - end)
+    .filter((mapping) => !removed.delete(keyOf(mapping)))
   return { added, removed: [...removed.values()] }
 }
 

@@ -116,10 +116,10 @@ export function desiredRouter(store: Reader, stored: Uplink, known?: DesiredUpli
   const uplink = known !== undefined && isDeepStrictEqual(found, known) ? known : found
   const portMappings: DesiredPortMapping[] = []
   const cache = mappingsThrough(uplink)
-  for (const one of portMappingsOf(store, stored)) {
-    const cached = cache.get(one)
-    const mappings = cached ?? describePortMapping(store, one, uplink, uplink.routedAddresses)
-    if (cached === undefined) cache.set(one, mappings)
+  for (const current of portMappingsOf(store, stored)) {
+    const cached = cache.get(current)
+    const mappings = cached ?? describePortMapping(store, current, uplink, uplink.routedAddresses)
+    if (cached === undefined) cache.set(current, mappings)
     for (const mapping of mappings) portMappings.push(mapping)
   }
   return { uplink, portMappings }

@@ -104,7 +104,7 @@ function affectsUplinks(
   const { closed, closedSubnets = [] } = environment
   const isExempt = (subnet: string) =>
     [...closedSubnets, '127.0.0.0/8'].some(
-      (one) => cidrsOverlap(one, subnet) && lengthOf(one) <= lengthOf(subnet),
+      (closed) => cidrsOverlap(closed, subnet) && lengthOf(closed) <= lengthOf(subnet),
     )
   // A rule that matches only Docker's bridge networks does not count.
   return !matches.some(({ option, value, isNegated }) => {

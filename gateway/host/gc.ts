@@ -35,8 +35,8 @@ export class UplinkCollector {
       if (change.kind !== 'network' || change.before === undefined) continue
       const { provider, router } = change.before
       if (!isServed(change.before) && !isHostOnly(change.before)) continue
-      for (const one of [provider, router])
-        if (one !== undefined) this.#removed.add(interfaceFor(this.#host, one))
+      for (const routerId of [provider, router])
+        if (routerId !== undefined) this.#removed.add(interfaceFor(this.#host, routerId))
     }
   }
 

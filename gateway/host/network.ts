@@ -29,11 +29,13 @@ export class HostNetworkCache {
   /** Returns the same object until the network may have changed. */
   read(): HostNetwork {
     if (this.#snapshot !== undefined) return this.#snapshot
-    const isHosts = (one: Pick<HostRoute, 'interface'>) => !isUplinkName(one.interface)
+    const isHosts = (route: Pick<HostRoute, 'interface'>) => !isUplinkName(route.interface)
     const addresses = this.#links.addresses().filter(isHosts)
     const routes = this.#links.routes().filter(isHosts)
-    const routes6 = this.#links.routes6().filter((one) => isHosts(one) && !isLinkLocal(one.dst))
-    this.#names = new Set([...addresses, ...routes, ...routes6].map((one) => one.interface))
+    const routes6 = this.#links
+      .routes6()
+      .filter((route) => isHosts(route) && !isLinkLocal(route.dst))
+    this.#names = new Set([...addresses, ...routes, ...routes6].map((item) => item.interface))
     const links = this.#links.list().filter((link) => this.#matters(link))
     this.#snapshot = { links, addresses, routes, routes6 }
     return this.#snapshot

@@ -62,7 +62,7 @@ export function renderRuleset(
   addChain(chains, 'guard', 'type filter hook prerouting priority raw', [
     ...tunnelJumps(tunnels),
     `iifname ${anyUplink} jump from`,
-    ...(broadcasts.length === 0 ? [] : lan.map((one) => `${broadcastMatch(one)} jump broadcast`)),
+    ...(broadcasts.length === 0 ? [] : lan.map((link) => `${broadcastMatch(link)} jump broadcast`)),
   ])
   addUplinkTree(chains, 'from', parts)
   if (broadcasts.length > 0) {
@@ -196,7 +196,7 @@ function sourceIn(subnet: string): string {
 
 /** Returns a value or an anonymous set, as nft lists it. Every nft can read anonymous sets without data. */
 function anyOf(values: readonly string[]): string {
-  const text = values.map((one) => one.replace(/(\.\d+)\/32$|\/128$/, '$1')).join(', ')
+  const text = values.map((value) => value.replace(/(\.\d+)\/32$|\/128$/, '$1')).join(', ')
   return values.length === 1 ? text : `{ ${text} }`
 }
 
@@ -212,7 +212,7 @@ function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): r
     sources.length <= comparisonsMax ? sources.map((source) => anyOf([source])) : [anyOf(sources)]
   const foreign = `counter drop ${comment(`not a source of ${router}`)}`
   return [
-    ...allowed.map((one) => `ip saddr ${one} ip daddr != 127.0.0.0/8 accept`),
+    ...allowed.map((source) => `ip saddr ${source} ip daddr != 127.0.0.0/8 accept`),
     `ip daddr 127.0.0.0/8 counter drop ${comment('container to loopback')}`,
     `meta nfproto ipv4 ${foreign}`,
     link6 === undefined
@@ -477,12 +477,12 @@ function byFamily(all: readonly string[]): readonly [readonly string[], readonly
   const networks = new Set(all.map(subnetOf))
   // There may be thousands of subnets, but they have few distinct prefix lengths.
   const lengths = [...new Set(all.map(lengthOf))]
-  const isInner = (one: string): boolean =>
+  const isInner = (cidr: string): boolean =>
     lengths.some(
-      (length) => length < lengthOf(one) && networks.has(subnetOf(`${addressOf(one)}/${length}`)),
+      (length) => length < lengthOf(cidr) && networks.has(subnetOf(`${addressOf(cidr)}/${length}`)),
     )
-  const outermost = [...networks].filter((one) => !isInner(one))
-  return [outermost.filter((one) => !isIpv6(one)), outermost.filter(isIpv6)]
+  const outermost = [...networks].filter((cidr) => !isInner(cidr))
+  return [outermost.filter((cidr) => !isIpv6(cidr)), outermost.filter(isIpv6)]
 }
 
 /** Returns a comment clause, without quotes in the text and within the 128 characters that nft allows. */

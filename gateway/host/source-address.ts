@@ -51,15 +51,18 @@ export function egressSourcesOf(
     const hidden = subnets.filter(
       (subnet) => isIpv6(subnet.range) === isIpv6(link) && usesNat(subnet),
     )
-    const [address, ...others] = new Set(hidden.map((one) => one.address))
+    const [address, ...others] = new Set(hidden.map((source) => source.address))
     if (others.length > 0) ambiguous.push(...hidden.filter(hasAddress))
     else if (address !== undefined) applied.push({ range: hostCidr(link), address })
   }
   return { applied, ambiguous }
 }
 
-function hasAddress(one: { range: string; address: string | undefined }): one is EgressSource {
-  return one.address !== undefined
+function hasAddress(source: {
+  range: string
+  address: string | undefined
+}): source is EgressSource {
+  return source.address !== undefined
 }
 
 /** Returns the source address for a range or a /32 that an uplink sends from, or undefined for masquerading. */

@@ -146,7 +146,8 @@ function sourceIntoUplink(
     client.target === dst ? client.subnet : [],
   )
   const isHairpin =
-    isPublished && [...uplink.hairpin, ...direct, ...neighbors].some((one) => isWithin(src, one))
+    isPublished &&
+    [...uplink.hairpin, ...direct, ...neighbors].some((subnet) => isWithin(src, subnet))
   if (isHairpin || isWithin(src, '127.0.0.0/8'))
     return gateways.find(({ subnet }) => isWithin(dst, subnet))?.gateway ?? linkAddress
   if (isPublished || !uplink.isShared || gateways.some(({ gateway }) => gateway === src)) return src

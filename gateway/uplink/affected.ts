@@ -34,10 +34,12 @@ export function affectedRouters(
   const impact = new Impact(reader, host, changes)
   const routers = new Set<string>()
   for (const { kind, id, before, value } of changes)
-    for (const one of [before, value]) {
+    for (const version of [before, value]) {
       // TypeScript cannot relate the value's type to the kind.
       const found =
-        one === undefined ? [] : impact.of({ kind, id, value: one } as Entry, !before || !value)
+        version === undefined
+          ? []
+          : impact.of({ kind, id, value: version } as Entry, !before || !value)
       for (const router of found) if (router !== undefined) routers.add(router)
     }
   return routers

@@ -56,16 +56,16 @@ export function portMappingsOf(reader: Reader, uplink: Uplink): readonly LinkPor
   const onTenantLinks = new Map(
     [...tenants]
       .flatMap((tenant) => tenantPortMappingsOf(reader, tenant))
-      .map((one) => [keyOf(one), one]),
+      .map((mapping) => [keyOf(mapping), mapping]),
   )
-  return assigned.flatMap((one): LinkPortMapping[] => {
-    if (one.router === uplink.router) return [one]
+  return assigned.flatMap((mapping): LinkPortMapping[] => {
+    if (mapping.router === uplink.router) return [mapping]
     // A tenant's container is reached through a second DNAT, on the tenant link.
-    const address = one.address && tenantAddressOf(reader, one.router)
-    const address6 = one.address6 && tenantAddressOf(reader, one.router, 'addresses6')
-    const next = onTenantLinks.get(keyOf(one))
+    const address = mapping.address && tenantAddressOf(reader, mapping.router)
+    const address6 = mapping.address6 && tenantAddressOf(reader, mapping.router, 'addresses6')
+    const next = onTenantLinks.get(keyOf(mapping))
     if (next === undefined || (address ?? address6) === undefined) return []
-    return [{ ...one, address, address6, port: next.linkPort }]
+    return [{ ...mapping, address, address6, port: next.linkPort }]
   })
 }
 
@@ -168,18 +168,18 @@ function targetsOf(
  */
 function assignLinkPorts(
   wanted: readonly UnassignedMapping[],
-  prefer: (one: UnassignedMapping) => number,
+  prefer: (mapping: UnassignedMapping) => number,
 ): readonly AssignedMapping[] {
   const taken = { tcp: new Set<number>(), udp: new Set<number>(), sctp: new Set<number>() }
   // Mappings for all addresses are assigned first, so that their link port equals their host port.
-  const assigned = wanted.toReversed().map((one) => {
-    let linkPort = prefer(one)
-    while (taken[one.protocol].has(linkPort)) linkPort = (linkPort % 65_535) + 1
-    taken[one.protocol].add(linkPort)
-    const known = lastAssigned.get(one)
+  const assigned = wanted.toReversed().map((unassigned) => {
+    let linkPort = prefer(unassigned)
+    while (taken[unassigned.protocol].has(linkPort)) linkPort = (linkPort % 65_535) + 1
+    taken[unassigned.protocol].add(linkPort)
+    const known = lastAssigned.get(unassigned)
     if (known?.linkPort === linkPort) return known
-    const mapping = { ...one, linkPort }
-    lastAssigned.set(one, mapping)
+    const mapping = { ...unassigned, linkPort }
+    lastAssigned.set(unassigned, mapping)
     return mapping
   })
   return assigned.reverse()

@@ -73,7 +73,8 @@ export function unsharedSubnets(reader: Reader, host: string, router: string): r
     list.some((other) => cidrsOverlap(subnet, other.subnet))
   const overlapsNetwork = (subnet: string) =>
     networksOverlapping(reader, subnet).some(
-      (one) => isOtherLocal(one.router) && isDirect(one) && overlapsAny(egressSubnets(one), subnet),
+      (other) =>
+        isOtherLocal(other.router) && isDirect(other) && overlapsAny(egressSubnets(other), subnet),
     )
   const overlapsRoute = (subnet: string) =>
     routesOverlapping(reader, subnet).some(
@@ -90,7 +91,7 @@ export function unsharedSubnets(reader: Reader, host: string, router: string): r
   // A subnet without egress yields to every other one, so it never forces NAT on a network.
   const overlapsHostOnly = (subnet: string) =>
     networksOverlapping(reader, subnet).some(
-      (one) => one.router !== router && one.host === host && isHostOnly(one),
+      (other) => other.router !== router && other.host === host && isHostOnly(other),
     )
   for (const { subnet } of hostOnlyNetworks(reader, host, router).flatMap(hostOnlySubnets))
     if (!overlapsHostOnly(subnet) && !overlapsRoute(subnet)) all.add(subnetOf(subnet))
@@ -147,7 +148,7 @@ export function planRouted(
   )
   const overrides = all.flatMap(({ endpoint, address }): EndpointEgress[] => {
     const known = before.overrides.find(
-      (one) => one.endpoint === endpoint && isIpv6(one.address) === isIpv6(address),
+      (override) => override.endpoint === endpoint && isIpv6(override.address) === isIpv6(address),
     )
     const mode = known?.mode ?? modeIn(before.subnets, address)
     return mode === modeIn(subnets, address) ? [] : [{ endpoint, address, mode }]
@@ -164,7 +165,7 @@ export function isRouted(
 ): boolean {
   if (reader.get('endpoint', endpoint) === undefined) return false
   const override = routed.overrides.find(
-    (one) => one.endpoint === endpoint && isIpv6(one.address) === isIpv6(address),
+    (override) => override.endpoint === endpoint && isIpv6(override.address) === isIpv6(address),
   )
   if (override !== undefined) return override.mode === 'routed'
   return routed.subnets.some((subnet) => isWithin(address, subnet))
@@ -178,7 +179,8 @@ export function routedRanges(
 ): readonly RoutedSubnet[] {
   const own = attachedNetworks(reader, router).flatMap(egressSubnets)
   const all = [...own, ...subnetsBehind(routesOf(reader, router), own)]
-  const gatewayOf = (subnet: string) => all.find((one) => cidrsOverlap(one.subnet, subnet))?.gateway
+  const gatewayOf = (subnet: string) =>
+    all.find((routed) => cidrsOverlap(routed.subnet, subnet))?.gateway
   const hostOnly = hostOnlyNetworks(reader, host, router).flatMap((network) =>
     hostOnlySubnets(network).map(({ subnet, gateway = '' }) => ({
       subnet: subnetOf(subnet),
@@ -192,7 +194,7 @@ export function routedRanges(
   return [...new Set([...routed.subnets, ...singles])].sort().map((subnet) => {
     const gateway = gatewayOf(subnet)
     const range = { subnet, gateway: gateway === undefined ? undefined : addressOf(gateway) }
-    return hostOnly.find((one) => one.subnet === subnet) ?? range
+    return hostOnly.find((routed) => routed.subnet === subnet) ?? range
   })
 }
 

@@ -86,7 +86,7 @@ export function routedRules(
   const vips = [...published].filter(
     (address) =>
       subnets.some((subnet) => isWithin(address, subnet)) &&
-      !overrides.some((one) => one.address === address),
+      !overrides.some((override) => override.address === address),
   )
   return [
     ...gateways
@@ -103,16 +103,16 @@ export function routedRules(
     ...subnets.flatMap((subnet, at) =>
       pass(`${egressRuleNames.subnet}-${textOf(subnet)}`, positions.subnet + at, subnet),
     ),
-    ...overrides.flatMap((one, at) => {
-      if (one.mode === 'nat')
+    ...overrides.flatMap((override, at) => {
+      if (override.mode === 'nat')
         return natEndpointRules(
           ends,
-          one,
+          override,
           positions.override + at * positions.perOverride,
           gateways,
         )
-      const name = isIpv6(one.address) ? egressRuleNames.routed6 : egressRuleNames.routed
-      return pass(`${name}-${one.endpoint}`, positions.single + at, hostCidr(one.address))
+      const name = isIpv6(override.address) ? egressRuleNames.routed6 : egressRuleNames.routed
+      return pass(`${name}-${override.endpoint}`, positions.single + at, hostCidr(override.address))
     }),
   ]
 }

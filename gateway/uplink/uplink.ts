@@ -260,14 +260,14 @@ function describe(
   const translated = (endpoint: string, address: string | undefined) =>
     address !== undefined && isRouted(reader, addresses, endpoint, address) ? undefined : address
   const modes = createHash('sha256').update(JSON.stringify(addresses)).digest('base64')
-  const portMappings = portMappingsOf(reader, uplink).map((one) => {
-    const known = onLink.get(one)
+  const portMappings = portMappingsOf(reader, uplink).map((current) => {
+    const known = onLink.get(current)
     if (known?.modes === modes) return known.mapping
-    const [address, address6] = [one.address, one.address6].map((to) =>
-      translated(one.endpoint, to),
+    const [address, address6] = [current.address, current.address6].map((to) =>
+      translated(current.endpoint, to),
     )
-    const mapping = { ...one, address, address6 }
-    onLink.set(one, { modes, mapping })
+    const mapping = { ...current, address, address6 }
+    onLink.set(current, { modes, mapping })
     return mapping
   })
   return { ...ends, portMappings, routed: { addresses, subnets }, link6: link6Of(reader, uplink) }

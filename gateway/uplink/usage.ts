@@ -21,7 +21,9 @@ export function isUsedOn(reader: Reader, host: string, router: string): boolean 
   if (networks.length === 0) return false
   if (networks.some((network) => belongsTo(network, host))) return true
   const routers = new Set([router, ...networks.flatMap((network) => network.router ?? [])])
-  return [...routers].some((one) => isPresentOn(reader, host, one)) || isKept(reader, host, router)
+  return (
+    [...routers].some((router) => isPresentOn(reader, host, router)) || isKept(reader, host, router)
+  )
 }
 
 /** Returns whether a host has a network, a container, a bound port or a published VIP of the router itself. */

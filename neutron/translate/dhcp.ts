@@ -17,7 +17,7 @@ import type { Plan } from './plan.ts'
 export function translateSubnet(plan: Plan, cloud: Cloud, subnet: Neutron['subnets']): void {
   const { id, network_id: bridge, cidr, gateway_ip: gateway } = subnet
   if (!cloud.has('networks', bridge)) return
-  const foreign = subnet.dns_nameservers.find((one) => isIpv4(one) !== isIpv4(cidr))
+  const foreign = subnet.dns_nameservers.find((server) => isIpv4(server) !== isIpv4(cidr))
   if (foreign !== undefined)
     plan.leftOut.push(
       `name server ${foreign} is of another address family; set it on a subnet of that family`,
@@ -75,7 +75,7 @@ export function nameServersOf({
   cidr,
   dns_nameservers: all,
 }: Neutron['subnets']): readonly string[] {
-  return all.filter((one) => (isIpv4(cidr) ? parseIp(one) : parseIpv6(one)))
+  return all.filter((address) => (isIpv4(cidr) ? parseIp(address) : parseIpv6(address)))
 }
 
 /** Adds a DHCP host entry for a port's first address on each subnet. */

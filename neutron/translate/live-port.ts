@@ -13,7 +13,7 @@ export function livePort(cloud: Cloud, port: Port | undefined): Port | undefined
   if (port === undefined || cloud.get('networks', port.network_id) === undefined) return undefined
   const isOwned = (address: string) => cloud.holderOf(port.network_id, address) === port.id
   if (!isOwned(port.mac_address)) return undefined
-  const owned = port.fixed_ips.filter((one) => isOwned(one.ip_address))
+  const owned = port.fixed_ips.filter((fixedIp) => isOwned(fixedIp.ip_address))
   return owned.length === port.fixed_ips.length ? port : { ...port, fixed_ips: owned }
 }
 

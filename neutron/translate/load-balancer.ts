@@ -40,9 +40,9 @@ export function translateLoadBalancer(plan: Plan, cloud: Cloud, balancer: Balanc
   const allMembers = pools.flatMap(({ members }) => members)
   const place = placeOf(cloud, first.subnet, allMembers, additional)
   const addresses = [first]
-  for (const one of additional)
-    if (place.serves(one.subnet)) addresses.push(one)
-    else plan.leftOut.push(`VIP ${one.ip} is unused; attach its subnet to router ${place.router}`)
+  for (const vip of additional)
+    if (place.serves(vip.subnet)) addresses.push(vip)
+    else plan.leftOut.push(`VIP ${vip.ip} is unused; attach its subnet to router ${place.router}`)
   const router = place.router ?? addDedicatedRouter(plan, balancer.id, { port, addresses })
   const isUsable = (member: Member) => {
     const { ip_address: address } = member
@@ -59,8 +59,12 @@ export function translateLoadBalancer(plan: Plan, cloud: Cloud, balancer: Balanc
     addPool(plan, cloud, loadBalancer, { ...pool, members: pool.members.filter(isUsable) })
   const floating = cloud
     .find('floatingips', keys.port(port.id))
-    .filter((one) => cloud.holderOf(one.floating_network_id, one.floating_ip_address) === one.id)
-    .map((one) => one.floating_ip_address)
+    .filter(
+      (floatingIp) =>
+        cloud.holderOf(floatingIp.floating_network_id, floatingIp.floating_ip_address) ===
+        floatingIp.id,
+    )
+    .map((floatingIp) => floatingIp.floating_ip_address)
   for (const listener of balancer.listeners) {
     const pool = pools.find(({ id }) => id === listener.default_pool_id)
     if (pool === undefined) continue
@@ -88,7 +92,8 @@ function addressesOf(
   const all = plan.atMost(addressesMax, 'VIP addresses', [vip, ...additional])
   return all.flatMap(({ ip_address: ip, subnet_id: id }) => {
     const subnet = cloud.get('subnets', id)
-    if (subnet === undefined || !port.fixed_ips.some((one) => one.ip_address === ip)) return []
+    if (subnet === undefined || !port.fixed_ips.some((fixedIp) => fixedIp.ip_address === ip))
+      return []
     if (isIpv4(ip) || cloud.isUpgraded) return { ip, subnet }
     plan.awaitUpgrade('an IPv6 VIP')
     return []
@@ -102,7 +107,7 @@ function placeOf(
   members: readonly Member[],
   additional: Link['addresses'],
 ): Place {
-  const homes = [subnet, ...additional.map((one) => one.subnet)]
+  const homes = [subnet, ...additional.map((vip) => vip.subnet)]
   const subnetOf = ({ subnet_id: id, ip_address: address }: Member) =>
     id === undefined
       ? homes.find(({ cidr }) => isIpv4(cidr) === isIpv4(address))
@@ -111,19 +116,19 @@ function placeOf(
   const others = new Set(members.map(subnetOf))
   const routers = new Set([
     own,
-    ...[...others].flatMap((one) => (one && routerOf(cloud, one)) ?? []),
+    ...[...others].flatMap((other) => (other && routerOf(cloud, other)) ?? []),
   ])
   const places = [...routers].flatMap((id): Place[] => {
     const router = id === undefined ? undefined : cloud.get('routers', id)
     // A dedicated router applies SNAT, so a member may be anywhere behind the gateway of the VIP's subnet.
     if (router === undefined) {
-      const reaches = (member: Member) => homes.some((one) => one.id === subnetOf(member)?.id)
+      const reaches = (member: Member) => homes.some((subnet) => subnet.id === subnetOf(member)?.id)
       return [{ router: undefined, reaches, serves: () => true }]
     }
     const linked = linksOf(new Plan(), cloud, router).flatMap(({ addresses }) =>
       addresses.map((address) => address.subnet),
     )
-    const serves = (wanted: Neutron['subnets']) => linked.some((one) => one.id === wanted.id)
+    const serves = (wanted: Neutron['subnets']) => linked.some((subnet) => subnet.id === wanted.id)
     if (!serves(subnet)) return []
     const reaches = (member: Member) => {
       const home = subnetOf(member)
@@ -141,14 +146,14 @@ function placeOf(
   })
   const count = ({ reaches }: Place) => members.filter(reaches).length
   const [first = { router: own, reaches: () => false, serves: () => false }, ...rest] = places
-  return rest.reduce((best, one) => (count(one) > count(best) ? one : best), first)
+  return rest.reduce((best, subnet) => (count(subnet) > count(best) ? subnet : best), first)
 }
 
 /** Returns the router that is the subnet's gateway, because members reply through it. */
 function routerOf(cloud: Cloud, subnet: Neutron['subnets']): string | undefined {
   return cloud
     .find('ports', keys.routed(subnet.id))
-    .filter((port) => port.fixed_ips.some((one) => one.ip_address === subnet.gateway_ip))
+    .filter((port) => port.fixed_ips.some((fixedIp) => fixedIp.ip_address === subnet.gateway_ip))
     .findLast((port) => cloud.has('routers', port.device_id))?.device_id
 }
 

@@ -71,9 +71,9 @@ export function addNat(plan: Plan, cloud: Cloud, gateway: Gateway, scopes: Scope
   const forwarded = plan.atMost(
     forwardedMax,
     'forwarded ports',
-    floating.flatMap((one) => forwardingsOf(plan, one)),
+    floating.flatMap((floatingIp) => forwardingsOf(plan, floatingIp)),
   )
-  const addresses = [address, ...floating.map((one) => one.floating_ip_address)]
+  const addresses = [address, ...floating.map((floatingIp) => floatingIp.floating_ip_address)]
   const isPublic = { is: plan.add('addressGroup', { id: `${router}:public`, addresses }) }
   const isPrivate = { ...isPublic, not: true }
   const routed = portLists(scopes.routed)
@@ -142,7 +142,7 @@ function forwardedReplies(
   floating: readonly FloatingIp[],
 ): readonly Line[] {
   const servers = floating
-    .flatMap((one) => one.port_forwardings)
+    .flatMap((floatingIp) => floatingIp.port_forwardings)
     .filter(isTranslatable)
     .slice(0, forwardedMax)
   if (servers.length === 0) return []
@@ -160,18 +160,22 @@ function forwardingsOf(
   plan: Plan,
   { floating_ip_address: outer, port_forwardings: all }: FloatingIp,
 ): Line[] {
-  return all.flatMap((one) => {
-    if (!isTranslatable(one)) {
+  return all.flatMap((forwarding) => {
+    if (!isTranslatable(forwarding)) {
       plan.leftOut.push(
-        `${outer} cannot forward ${one.protocol}; use TCP, UDP or a whole floating IP`,
+        `${outer} cannot forward ${forwarding.protocol}; use TCP, UDP or a whole floating IP`,
       )
       return []
     }
-    const from = rangeOf(one.external_port ?? one.external_port_range)
-    const to = rangeOf(one.internal_port ?? one.internal_port_range)
-    const target = { first: one.internal_ip_address, last: one.internal_ip_address }
+    const from = rangeOf(forwarding.external_port ?? forwarding.external_port_range)
+    const to = rangeOf(forwarding.internal_port ?? forwarding.internal_port_range)
+    const target = { first: forwarding.internal_ip_address, last: forwarding.internal_ip_address }
     const forward = (is: PortRange, ports?: PortRange): Line => [
-      { dst: only(outer), protocol: { is: protocolOf(one.protocol) ?? 0 }, dstPorts: { is } },
+      {
+        dst: only(outer),
+        protocol: { is: protocolOf(forwarding.protocol) ?? 0 },
+        dstPorts: { is },
+      },
       { kind: 'dnat', targets: [{ ...target, ...(ports && { ports }) }], verdict },
     ]
     if (to.first === to.last) return [forward(from, to)]

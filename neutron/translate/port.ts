@@ -73,7 +73,8 @@ function sourcesOf(port: Neutron['ports']): readonly Source[] {
   const sources: Source[] = []
   const pairs: Source[] = []
   const macs = new Set([own])
-  for (const one of port.fixed_ips) sources.push({ mac: own, cidr: hostCidr(one.ip_address) })
+  for (const fixedIp of port.fixed_ips)
+    sources.push({ mac: own, cidr: hostCidr(fixedIp.ip_address) })
   for (const { mac_address: mac = own, ip_address: cidr } of port.allowed_address_pairs) {
     if (!macSchema.safeParse(mac).success) continue
     pairs.push({ mac, cidr })

@@ -23,7 +23,9 @@ export function translateRouter(plan: Plan, cloud: Cloud, router: Neutron['route
   const chains = addChains(plan, cloud, id, nat, new Scopes(cloud, inside, gateway))
   plan.add('router', { id, name: nameOf(router), adminUp: router.admin_state_up, ...chains })
   for (const { destination, nexthop } of router.routes) {
-    const link = [...inside, gateway].find((one) => one !== undefined && isNeighbor(one, nexthop))
+    const link = [...inside, gateway].find(
+      (link) => link !== undefined && isNeighbor(link, nexthop),
+    )
     if (link !== undefined && !isFloating(cloud, id, link, nexthop))
       addRoute(plan, id, link, { dst: destination, gateway: nexthop, weight: 100 })
     else
@@ -65,14 +67,15 @@ function addGateway(
   const { id } = router
   const network = link.port.network_id
   const usable = floatingIpsOf(cloud, id, network).filter(
-    (one) => !inside.some((other) => overlaps(other, hostCidr(one.floating_ip_address))),
+    (floatingIp) =>
+      !inside.some((other) => overlaps(other, hostCidr(floatingIp.floating_ip_address))),
   )
   const floating = plan.atMost(500, 'floating IPs', usable)
   // Each address needs its subnet's prefix length, because the router replies to ARP only from on-link
   // senders.
   const subnets = cloud
     .find('subnets', keys.network(network))
-    .filter(({ cidr }) => !inside.some((one) => overlaps(one, cidr)))
+    .filter(({ cidr }) => !inside.some((link) => overlaps(link, cidr)))
   const addresses = floating.flatMap(({ floating_ip_address: ip }) => {
     const subnet = subnets.find(({ cidr }) => isWithin(ip, cidr))
     return subnet === undefined ? [] : [{ ip, subnet }]
@@ -108,7 +111,7 @@ function mayBeGateway(cloud: Cloud, router: string, link: Link, address: string)
 /** Returns whether an address is a floating IP of the router itself, and so cannot be a next hop. */
 function isFloating(cloud: Cloud, router: string, { port }: Link, address: string): boolean {
   return floatingIpsOf(cloud, router, port.network_id).some(
-    (one) => one.floating_ip_address === address,
+    (floatingIp) => floatingIp.floating_ip_address === address,
   )
 }
 

@@ -23,7 +23,7 @@ export interface Parent {
 /** Returns the parent of a subport, or undefined if the port is not a subport or either port is missing. */
 export function parentOf(cloud: Cloud, port: string): Parent | undefined {
   const trunk = trunkOf(cloud, port)
-  const vlan = trunk?.sub_ports.find((one) => one.port_id === port)?.segmentation_id
+  const vlan = trunk?.sub_ports.find((subport) => subport.port_id === port)?.segmentation_id
   if (trunk === undefined || vlan === undefined || trunk.port_id === port) return undefined
   if (trunkOf(cloud, trunk.port_id)?.id !== trunk.id) return undefined
   const exists = (id: string) => {
@@ -46,12 +46,12 @@ export function addSubport(plan: Plan, subport: BridgePort, { port, vlan }: Pare
 /** Returns the parent port with chains that redirect tagged frames to its subports, if it has any. */
 export function withSubports(plan: Plan, cloud: Cloud, parent: BridgePort): BridgePort {
   const lines = (trunkOf(cloud, parent.id)?.sub_ports ?? [])
-    .filter((one) => parentOf(cloud, one.port_id)?.port === parent.id)
+    .filter((subport) => parentOf(cloud, subport.port_id)?.port === parent.id)
     .sort((a, b) => a.segmentation_id - b.segmentation_id)
     .map(
-      (one): Line => [
-        { vlan: { is: one.segmentation_id } },
-        { kind: 'redirect', port: endOf(one.port_id), direction: 'out', popVlan: true },
+      (subport): Line => [
+        { vlan: { is: subport.segmentation_id } },
+        { kind: 'redirect', port: endOf(subport.port_id), direction: 'out', popVlan: true },
       ],
     )
   if (lines.length === 0) return parent

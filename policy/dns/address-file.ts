@@ -25,11 +25,12 @@ const limits = {
 } as const
 
 function isLine(line: unknown): line is AddressLine {
-  const isText = (one: unknown) => typeof one === 'string'
+  const isText = (value: unknown) => typeof value === 'string'
   if (!Array.isArray(line) || line.length === 0 || !line.slice(0, 2).every(isText)) return false
   if (line.length <= 2) return true
   const [, , groups, names]: readonly unknown[] = line
-  const isName = (one: unknown) => Array.isArray(one) && isText(one[0]) && Number.isFinite(one[1])
+  const isName = (value: unknown) =>
+    Array.isArray(value) && isText(value[0]) && Number.isFinite(value[1])
   if (line.length !== 4 || !Array.isArray(groups) || !Array.isArray(names)) return false
   return groups.every(isText) && names.every(isName)
 }

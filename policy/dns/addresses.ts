@@ -275,8 +275,8 @@ export class ResolvedAddresses {
       })
     for (const stored of chosen) stored.checkedIn = this.#sweeps
     const answers = new Map<string, ReturnType<AddressWorker['resolve']>>()
-    const areGone = await mapConcurrently(chosen, limits.rechecksAtOnce, (one) =>
-      this.#recheck(one, answers),
+    const areGone = await mapConcurrently(chosen, limits.rechecksAtOnce, (stored) =>
+      this.#recheck(stored, answers),
     )
     return chosen.filter((_, at) => areGone[at])
   }
@@ -298,8 +298,8 @@ export class ResolvedAddresses {
       isCertain &&= current !== undefined
       if (current?.includes(address) !== true) continue
       const renewed: NameExpiry = [name, Date.now() + this.#holdMs]
-      stored.names = stored.names.map((one) =>
-        one[0] === name && one[1] < renewed[1] ? renewed : one,
+      stored.names = stored.names.map((resolved) =>
+        resolved[0] === name && resolved[1] < renewed[1] ? renewed : resolved,
       )
       if (this.#tables.get(port)?.get(address) === stored) this.#file.append([lineOf(stored)])
       return false

@@ -113,8 +113,8 @@ export class Listener {
     try {
       for (const address of this.#dependencies.addresses) {
         this.#openUdp(address)
-        const server = createServer({ allowHalfOpen: true, noDelay: true }, (one) =>
-          this.#accept(one),
+        const server = createServer({ allowHalfOpen: true, noDelay: true }, (socket) =>
+          this.#accept(socket),
         )
         server.on('error', (error) => this.#dependencies.warn(error.message))
         this.#servers.push(server)

@@ -117,7 +117,7 @@ export function readQuery(message: Buffer): DnsQuery | undefined {
   } catch {
     return undefined
   }
-  const opt = additionals.find((one) => one.type === 'OPT')
+  const opt = additionals.find((record) => record.type === 'OPT')
   return {
     id: message.readUInt16BE(0),
     name: question.name,
@@ -314,7 +314,10 @@ function readName(
     at += length + 1
   }
   const escaped = labels.map((label) =>
-    label.replaceAll(unusualBytes, (one) => `\\${String(one.charCodeAt(0)).padStart(3, '0')}`),
+    label.replaceAll(
+      unusualBytes,
+      (character) => `\\${String(character.charCodeAt(0)).padStart(3, '0')}`,
+    ),
   )
   return { name: escaped.join('.').toLowerCase(), end: end || at + 1 }
 }

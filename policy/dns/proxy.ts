@@ -215,8 +215,8 @@ export class DnsProxy implements Lookups {
         addresses.distrust(id)
         if (before !== undefined) relisted.push(value)
       }
-      for (const one of [before, value])
-        for (const sibling of one === undefined ? [] : siblingsOf(store, one))
+      for (const version of [before, value])
+        for (const sibling of version === undefined ? [] : siblingsOf(store, version))
           touched.add(sibling.id)
     }
     for (const id of touched) if (this.#plan(id)) isChanged = true
@@ -237,7 +237,7 @@ export class DnsProxy implements Lookups {
       const groupsOf = (name: string, address: string) =>
         patternsMatching(name)
           .filter((pattern) => listed.has(pattern))
-          .filter((one) => mayOpen(one, address, this.#shared.localityOf(address)))
+          .filter((pattern) => mayOpen(pattern, address, this.#shared.localityOf(address)))
           .map(dnsGroupId)
       for (const { id, policy } of [endpoint, ...otherEndpointsOf(store, endpoint)])
         if (policy?.egress !== undefined) addresses.regroup(id, groupsOf)
@@ -264,8 +264,8 @@ export class DnsProxy implements Lookups {
     const { others } = this.#clients.get(id)?.plan ?? {}
     if (others === undefined) return true
     const { addresses } = this.#dependencies
-    const results = [id, ...others.filter((one) => this.#wanted.has(one))].map((one) =>
-      addresses.add(one, name, grants),
+    const results = [id, ...others.filter((sibling) => this.#wanted.has(sibling))].map((sibling) =>
+      addresses.add(sibling, name, grants),
     )
     if (results.every((result) => result === true)) return true
     return Promise.all(results).then((all) => !all.includes(false))
@@ -293,16 +293,16 @@ export class DnsProxy implements Lookups {
   #inherit(endpoint: Endpoint, others: readonly string[]): void {
     const { addresses } = this.#dependencies
     const earlier = [
-      ...others.map((one) => addresses.allowedFor(one)),
+      ...others.map((sibling) => addresses.allowedFor(sibling)),
       valueAt(this.#departed, endpoint.sandbox) ?? [],
     ].find(({ length }) => length > 0)
     if (earlier === undefined) return
     const isForbidden = this.#forbidding([endpoint])
     addresses.inherit(
       endpoint.id,
-      earlier.map((one) => ({
-        ...one,
-        groups: one.groups.filter((group) => !isForbidden(group, one.address)),
+      earlier.map((grant) => ({
+        ...grant,
+        groups: grant.groups.filter((group) => !isForbidden(group, grant.address)),
       })),
     )
   }

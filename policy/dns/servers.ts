@@ -168,7 +168,9 @@ export class UpstreamServers {
     if (serversAt(given.slice(0, 1)).length > 0 || given.length === 0) return false
     // A DNS server in the container would pass the proxy's queries back to the proxy.
     const self = addressesOfEndpoint(endpoint)
-    const servers = serversAt(given.filter((one) => isOutsideContainer(one) && !self.includes(one)))
+    const servers = serversAt(
+      given.filter((server) => isOutsideContainer(server) && !self.includes(server)),
+    )
     const upstream = servers.length > 0 ? this.#upstreamOf(() => servers) : undefined
     this.#own.set(id, { given, upstream })
     return true
@@ -181,11 +183,13 @@ export class UpstreamServers {
     for (const id of this.#own.size > 0 ? ids : []) {
       const endpoint = store.get('endpoint', id)
       if (endpoint === undefined) isChanged = this.#own.delete(id) || isChanged
-      const all = endpoint ? [id, ...siblingsOf(store, endpoint).map((one) => one.id)] : []
-      const own = all.map((one) => this.#own.get(one)).find((one) => one !== undefined)
+      const all = endpoint ? [id, ...siblingsOf(store, endpoint).map((sibling) => sibling.id)] : []
+      const own = all
+        .map((member) => this.#own.get(member))
+        .find((servers) => servers !== undefined)
       if (own === undefined) continue
-      for (const one of all.filter((other) => !this.#own.has(other))) {
-        this.#own.set(one, own)
+      for (const member of all.filter((other) => !this.#own.has(other))) {
+        this.#own.set(member, own)
         isChanged = true
       }
     }
@@ -225,5 +229,5 @@ function isOutsideContainer(address: string): boolean {
 }
 
 function isLine(line: unknown): line is readonly [endpoint: string, ...servers: string[]] {
-  return Array.isArray(line) && line.length > 1 && line.every((one) => typeof one === 'string')
+  return Array.isArray(line) && line.length > 1 && line.every((field) => typeof field === 'string')
 }

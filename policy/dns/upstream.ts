@@ -78,7 +78,9 @@ export function serversAt(addresses: readonly string[]): readonly Server[] {
 
 /** Returns search domains in the form of the names in queries. */
 export function domainsOf(texts: readonly string[]): readonly string[] {
-  return texts.map((one) => one.toLowerCase().replace(/\.$/, '')).filter((one) => one !== '')
+  return texts
+    .map((domain) => domain.toLowerCase().replace(/\.$/, ''))
+    .filter((domain) => domain !== '')
 }
 
 /** Returns a reader of a resolv.conf file that follows its changes. A missing file names no server. */
@@ -236,8 +238,9 @@ class Exchange {
   #retryLater(): void {
     const leftMs = this.#startMs + limits.totalMs - performance.now()
     const retry = () => {
-      for (const one of this.#attempts)
-        if (one.state === 'asked' && this.#relayed !== 'tcp') this.#send(one, askOverUdp, true)
+      for (const attempt of this.#attempts)
+        if (attempt.state === 'asked' && this.#relayed !== 'tcp')
+          this.#send(attempt, askOverUdp, true)
       this.#askNext()
       this.#retryLater()
     }

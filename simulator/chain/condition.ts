@@ -66,90 +66,104 @@ function meetsFragments(sim: Simulation, policy: VirtualRule['fragments']): bool
   return policy === 'nonHeader' ? frag === fragLater : frag !== fragLater
 }
 
-function matchesCheck(sim: Simulation, one: Check): boolean {
+function matchesCheck(sim: Simulation, check: Check): boolean {
   const { work, context } = sim
-  switch (one.kind) {
+  switch (check.kind) {
     case 'inPorts':
-      return includes(one, context.frame.inPort)
+      return includes(check, context.frame.inPort)
     case 'outPorts':
-      return includes(one, context.frame.outPort)
+      return includes(check, context.frame.outPort)
     case 'inPortGroup':
-      return context.frame.inPort?.groups.has(one.id) === true
+      return context.frame.inPort?.groups.has(check.id) === true
     case 'outPortGroup':
-      return context.frame.outPort?.groups.has(one.id) === true
+      return context.frame.outPort?.groups.has(check.id) === true
     case 'portGroup':
       return (
-        context.frame.inPort?.groups.has(one.id) === true ||
-        context.frame.outPort?.groups.has(one.id) === true
+        context.frame.inPort?.groups.has(check.id) === true ||
+        context.frame.outPort?.groups.has(check.id) === true
       )
     case 'traversed':
-      return context.hasTraversed(sim.devices, one.ids[0] ?? '', one.id)
+      return context.hasTraversed(sim.devices, check.ids[0] ?? '', check.id)
     case 'dstRewritten':
       return context.frame.dstRewritten
     case 'vlan':
       sim.seeVlan()
-      return one.a === noVlan ? vlanTci(work) === 0 : vlanTci(work) !== 0 && vlanId(work) === one.a
+      return check.a === noVlan
+        ? vlanTci(work) === 0
+        : vlanTci(work) !== 0 && vlanId(work) === check.a
     case 'ethType':
       // A rule that matches the tag's own type needs no field behind the tag.
-      if (etherType(work) === one.a) sim.seeEthType()
+      if (etherType(work) === check.a) sim.seeEthType()
       else noteHiddenByTags(sim)
-      return etherType(work) === one.a
+      return etherType(work) === check.a
     case 'ethSrc':
-      return matchesMac(sim, ethSrcHighWord, one)
+      return matchesMac(sim, ethSrcHighWord, check)
     case 'ethDst':
-      return matchesMac(sim, ethDstHighWord, one)
+      return matchesMac(sim, ethDstHighWord, check)
     default:
-      return holdsAboveEthernet(sim, one)
+      return holdsAboveEthernet(sim, check)
   }
 }
 
-function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
+function holdsAboveEthernet(sim: Simulation, check: Check): boolean {
   const { work, context } = sim
   noteHiddenByTags(sim)
-  switch (one.kind) {
+  switch (check.kind) {
     case 'protocol':
       if (!isIp(sim)) return false
       sim.seeProtocol()
       noteHiddenProtocol(sim)
-      return ipProto(work) === one.a
+      return ipProto(work) === check.a
     case 'tos':
       if (!isIp(sim)) return false
       sim.seeTos()
-      return ipTos(work) === one.a
+      return ipTos(work) === check.a
     case 'src':
-      if (one.subnets !== undefined) return matchesSubnets(sim, 'src', one.subnets)
-      if (one.words !== undefined) return isInNetwork6(sim, ipSrcWord, one.words, one.b)
+      if (check.subnets !== undefined) return matchesSubnets(sim, 'src', check.subnets)
+      if (check.words !== undefined) return isInNetwork6(sim, ipSrcWord, check.words, check.b)
       if (!isIpv4(sim)) return false
-      return seeSubnet(sim, true, one.a, one.b, ((ipSrc(work) ^ one.a) & prefixMask(one.b)) === 0)
+      return seeSubnet(
+        sim,
+        true,
+        check.a,
+        check.b,
+        ((ipSrc(work) ^ check.a) & prefixMask(check.b)) === 0,
+      )
     case 'dst':
-      if (one.subnets !== undefined) return matchesSubnets(sim, 'dst', one.subnets)
-      if (one.words !== undefined) return isInNetwork6(sim, ipDstWord, one.words, one.b)
+      if (check.subnets !== undefined) return matchesSubnets(sim, 'dst', check.subnets)
+      if (check.words !== undefined) return isInNetwork6(sim, ipDstWord, check.words, check.b)
       if (!isIpv4(sim)) return false
-      return seeSubnet(sim, false, one.a, one.b, ((ipDst(work) ^ one.a) & prefixMask(one.b)) === 0)
+      return seeSubnet(
+        sim,
+        false,
+        check.a,
+        check.b,
+        ((ipDst(work) ^ check.a) & prefixMask(check.b)) === 0,
+      )
     case 'srcGroup':
-      return isIp(sim) && context.srcGroups(sim, one.id)?.has(one.id) === true
+      return isIp(sim) && context.srcGroups(sim, check.id)?.has(check.id) === true
     case 'dstGroup':
-      return isIp(sim) && context.dstGroups(sim, one.id)?.has(one.id) === true
+      return isIp(sim) && context.dstGroups(sim, check.id)?.has(check.id) === true
     case 'srcPorts': {
       if (!seePorts(sim)) return false
       sim.seeTpSrc()
-      return isInRanges(tpSrc(work), one)
+      return isInRanges(tpSrc(work), check)
     }
     case 'dstPorts': {
       if (!seePorts(sim)) return false
-      for (const { first, last } of one.ranges) seeDstPortRange(sim, first, last)
-      return isInRanges(tpDst(work), one)
+      for (const { first, last } of check.ranges) seeDstPortRange(sim, first, last)
+      return isInRanges(tpDst(work), check)
     }
     case 'flow':
-      return (context.direction(sim) === 'return') === (one.a === 1)
+      return (context.direction(sim) === 'return') === (check.a === 1)
     case 'dnsNames':
-      return isIp(sim) && findDnsName(sim, one) !== undefined
+      return isIp(sim) && findDnsName(sim, check) !== undefined
     case 'serverName':
-      return matchesServerName(sim, one.id)
+      return matchesServerName(sim, check.id)
     case 'icmpDataSrc':
-      return inQuote(sim, context.errorQuoteOf(sim)?.src, one)
+      return inQuote(sim, context.errorQuoteOf(sim)?.src, check)
     case 'icmpDataDst':
-      return inQuote(sim, context.errorQuoteOf(sim)?.dst, one)
+      return inQuote(sim, context.errorQuoteOf(sim)?.dst, check)
     default:
       return false
   }

@@ -179,8 +179,8 @@ export class Balancers {
 
   /** Keeps the addresses of an IPv6 balancer in the address book for as long as it exists. */
   #replaceNumbers(before: VirtualBalancer | undefined, after: VirtualBalancer | undefined): void {
-    const numbersOf = (one: VirtualBalancer | undefined) =>
-      one === undefined ? [] : [...one.listening.addresses, ...one.serving.addresses]
+    const numbersOf = (balancer: VirtualBalancer | undefined) =>
+      balancer === undefined ? [] : [...balancer.listening.addresses, ...balancer.serving.addresses]
     for (const number of numbersOf(after)) this.#book.hold(number)
     for (const number of numbersOf(before)) this.#book.release(number)
   }

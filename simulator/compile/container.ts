@@ -124,13 +124,13 @@ class Container implements VirtualContainer {
     const owners = [this.#endpoint, ...(this.isMember ? [] : this.#siblings())]
     const own = owners
       .flatMap(addressesOfEndpoint)
-      .map((one) => `${one}/${one.includes(':') ? 128 : 32}`)
+      .map((address) => `${address}/${address.includes(':') ? 128 : 32}`)
     const sources: Sources = { ipv4: [], ipv6: [] }
     const subnets: Sources = { ipv4: [], ipv6: [] }
     for (const text of [...own, ...allowedAddresses]) addSource(sources, text)
     for (const text of [address, address6]) addSource(subnets, text ?? '')
     const macs = [mac, ...allowedAddresses].flatMap((text) => parseMac(text) ?? [])
-    this.#compiled = { sources, subnets, byMac: new Map(macs.map((one) => [one, sources])) }
+    this.#compiled = { sources, subnets, byMac: new Map(macs.map((mac) => [mac, sources])) }
     return this.#compiled
   }
 }

@@ -200,7 +200,7 @@ function compileLease6(
   return {
     addresses: served.slice(0, addresses6Max).flatMap(({ host }) => parseIpv6(host.address) ?? []),
     leaseSeconds: Math.min(...served.map(({ subnet }) => subnet.leaseSeconds ?? daySeconds)),
-    options: all.filter(({ code }, at) => all.findIndex((one) => one.code === code) === at),
+    options: all.filter(({ code }, at) => all.findIndex((option) => option.code === code) === at),
   }
 }
 

@@ -54,7 +54,7 @@ export class DnsClients {
       if (!endpoint) continue
       const namespace = namespaceOf(endpoint)
       const ids = this.#namespaces.get(namespace) ?? new Set()
-      for (const one of ids.add(id)) touched.add(one)
+      for (const affected of ids.add(id)) touched.add(affected)
       if (at === 0) ids.delete(id)
       if (ids.size === 0) this.#namespaces.delete(namespace)
       else this.#namespaces.set(namespace, ids)

@@ -352,7 +352,7 @@ export class Peers {
 
   /** Returns the largest inner packet that WireGuard carries to a host without fragments, or 0 if it is unknown. */
   #encryptedMtu(host: string, { kind }: TunnelNeed): number {
-    const mtus = [host, this.#host].flatMap((one) => this.#inner.get(one)?.mtu ?? [])
+    const mtus = [host, this.#host].flatMap((end) => this.#inner.get(end)?.mtu ?? [])
     return mtus.length === 0 ? 0 : Math.min(...mtus) - overhead6[kind] + longerHeader
   }
 

@@ -8,7 +8,7 @@ import type { Change } from '../../topology/store/store.ts'
 import type { VirtualBridge } from '../device/device.ts'
 import { TlsConnections } from '../state/tls-connections.ts'
 import { Memberships } from '../table/group-table.ts'
-import { learnedBlocksTag, linksTag, refusalsTag, type Tag } from '../table/tag.ts'
+import { learnedBlocksTag, linksTag, rejectionsTag, type Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
 
 /** An address that a container has resolved, in the group of the DNS entry that allows the name. */
@@ -55,7 +55,7 @@ export class PortPolicies {
       const awaitsNames = resolved !== undefined && isOfDocker && !this.#named.has(id)
       if (port !== undefined && port.awaitsNames !== awaitsNames) {
         port.awaitsNames = awaitsNames
-        tags.push(refusalsTag(port.zone.number))
+        tags.push(rejectionsTag(port.zone.number))
       }
       if (port === undefined || (port.resolved === resolved && port.tls === tls)) continue
       port.resolved = resolved

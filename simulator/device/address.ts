@@ -31,7 +31,7 @@ export function sharesLink6({ ipv6 }: VirtualRouterPort, words: Words6): boolean
   if (ipv6 === undefined) return false
   return (
     ipv6.addresses.some((own) => isIn(own, words)) ||
-    ipv6.onLink.some((one) => equalWords6(one, words))
+    ipv6.onLink.some((neighbor) => equalWords6(neighbor, words))
   )
 }
 

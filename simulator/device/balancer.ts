@@ -272,7 +272,7 @@ export class VirtualBalancer {
   /** Returns the ports on which a member serves a protocol. 0 stands for all. */
   portsOf(protocol: number, address: number): readonly number[] {
     const all = [...(this.#servers.get(address) ?? [])]
-    return all.flatMap((one) => (one >>> 16 === protocol ? one & 0xffff : []))
+    return all.flatMap((service) => (service >>> 16 === protocol ? service & 0xffff : []))
   }
 
   /** Returns whether packets from this source may be replies of a member. */

@@ -118,6 +118,6 @@ function costOf({ networks, networks6, groups, ports, rest }: RuleIndex): number
   }
   let cost = rest.length + longest(groups.values()) + longest(ports.values())
   for (const network of networks.values()) cost += longest(network.values())
-  for (const one of networks6.values()) cost += longest(one.values())
+  for (const networks of networks6.values()) cost += longest(networks.values())
   return cost
 }

@@ -14,7 +14,7 @@ import {
 } from '../../packet/key-fields.ts'
 import { tcpRst } from '../../packet/tcp.ts'
 import type { VirtualPort } from '../device/device.ts'
-import { refusalsTag } from '../table/tag.ts'
+import { rejectionsTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp } from '../walk/walk.ts'
 
@@ -45,6 +45,6 @@ export function mayReject(sim: Simulation): boolean {
  * errors either: so are those of its peers, and its retransmissions will pass.
  */
 export function getsErrors(sim: Simulation, port: VirtualPort): boolean {
-  sim.tag(refusalsTag(port.zone.number))
+  sim.tag(rejectionsTag(port.zone.number))
   return !port.zone.isMuted && (port.kind !== 'bridge' || !port.awaitsNames)
 }

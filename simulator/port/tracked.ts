@@ -95,8 +95,8 @@ export function judgeTracked(
     if (sim.isTrackedReply(zone, mark, sim.work)) sim.steps.splice(requestAt, replyAt - requestAt)
     else sim.steps.splice(replyAt)
   }
-  for (const one of [port.inbound, port.outbound])
-    if (one !== undefined) for (const { tag } of summaryOf(one).chains) sim.tag(tag)
+  for (const filter of [port.inbound, port.outbound])
+    if (filter !== undefined) for (const { tag } of summaryOf(filter).chains) sim.tag(tag)
   if (isAllowed && replyVerdict === 'accept') {
     // Observe mode reports only what the group would deny, and the group would not deny a reply.
     if (sim.isObserved) {

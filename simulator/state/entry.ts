@@ -222,6 +222,6 @@ export function flagsOf(entry: StateEntry): number {
 }
 
 /** Merges the flags of two hosts that have each seen some packets of a connection. */
-export function joinFlags(one: number, other: number): number {
-  return ((one | other) & ~entryFlags.halfOpen) | (one & other)
+export function joinFlags(flags: number, other: number): number {
+  return ((flags | other) & ~entryFlags.halfOpen) | (flags & other)
 }

@@ -176,7 +176,8 @@ export class FlowState {
     entry.lastSeenMs = nowMs
     entry.place = this.#entries.length
     this.#entries.push(entry)
-    if ((entry.zoneNumber & zoneIpv6) !== 0) for (const one of numbersOf(entry)) this.book.hold(one)
+    if ((entry.zoneNumber & zoneIpv6) !== 0)
+      for (const number of numbersOf(entry)) this.book.hold(number)
     tags.push(forward.tag, backward.tag)
     this.served.count(entry, 1, tags)
   }
@@ -231,7 +232,7 @@ export class FlowState {
     this.#keys.delete(entry.forward)
     this.#keys.delete(entry.backward)
     if ((entry.zoneNumber & zoneIpv6) !== 0)
-      for (const one of numbersOf(entry)) this.book.release(one)
+      for (const number of numbersOf(entry)) this.book.release(number)
     tags.push(entry.forward.tag, entry.backward.tag, fullTag(entry.zoneNumber))
     if (this.#entries.length === this.limit - 1) tags.push(fullTag(0))
   }

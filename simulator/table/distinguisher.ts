@@ -10,7 +10,9 @@ export class Distinguisher {
   readonly addresses: readonly number[]
 
   constructor(addresses: Iterable<number>) {
-    this.addresses = [...new Set([...addresses].map((one) => one >>> 0))].sort((a, b) => a - b)
+    this.addresses = [...new Set([...addresses].map((address) => address >>> 0))].sort(
+      (a, b) => a - b,
+    )
   }
 
   /** Returns whether the address is in the set. */

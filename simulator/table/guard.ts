@@ -53,7 +53,7 @@ export class Exclusions {
     const outside = complementOf([{ first: value & mask, last: value | (all & ~mask) }], all)
     const ranges = [...this.#excluded, ...[...this.#lists].flat(), ...outside]
       .filter(({ first }) => first <= all)
-      .map((one) => (one.last > all ? { first: one.first, last: all } : one))
+      .map((range) => (range.last > all ? { first: range.first, last: all } : range))
     const joined = coarsen(ranges, Number.POSITIVE_INFINITY)
     return rangeAt(value, joined) === undefined ? joined : undefined
   }

@@ -166,7 +166,7 @@ export function fullTag(zone: number): Tag {
 }
 
 /** Returns the tag of whether the port of a zone gets errors for its rejected packets. */
-export function refusalsTag(zone: number): Tag {
+export function rejectionsTag(zone: number): Tag {
   return hashOf(seed ^ refusalSeed, zone, 0, 0)
 }
 

@@ -108,7 +108,7 @@ function receiveForPort(
   let port = tunnels.portOfKey(key)
   let errand: Errand = errands.deliver
   if (port === undefined) {
-    for (const one of keysOf(key)) sim.tag(tunnelKeyTag(one))
+    for (const variant of keysOf(key)) sim.tag(tunnelKeyTag(variant))
     const found = readKey(key, (own) => tunnels.portOfKey(own))
     if (found === undefined) {
       sim.drop('tunnel-unknown-key')

@@ -36,16 +36,16 @@ function isFirstOf(list: readonly Action[], actions: readonly Action[], count: n
 }
 
 /** Compares actions that simulations allocate, of the kinds that are often equal. */
-function isSame(one: Action | undefined, other: Action | undefined): boolean {
-  switch (one?.kind) {
+function isSame(action: Action | undefined, other: Action | undefined): boolean {
+  switch (action?.kind) {
     case 'output':
-      return other?.kind === one.kind && other.port === one.port
+      return other?.kind === action.kind && other.port === action.port
     case 'setIpSrc':
     case 'setIpDst':
-      return other?.kind === one.kind && other.address === one.address
+      return other?.kind === action.kind && other.address === action.address
     case 'setTpSrc':
     case 'setTpDst':
-      return other?.kind === one.kind && other.port === one.port
+      return other?.kind === action.kind && other.port === action.port
     default:
       return false
   }

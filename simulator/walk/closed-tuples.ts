@@ -23,7 +23,7 @@ export function mayOpen(walk: Walk): boolean {
 }
 
 /** Returns the closed connection that has been idle for longer. */
-export function longerSpent(one: StateEntry | undefined, other: StateEntry): StateEntry {
-  return one === undefined || other.lastSeenMs < one.lastSeenMs ? other : one
+export function longerSpent(entry: StateEntry | undefined, other: StateEntry): StateEntry {
+  return entry === undefined || other.lastSeenMs < entry.lastSeenMs ? other : entry
 }
 const tcpOpening = tcpFin | tcpSyn | tcpRst | tcpAck

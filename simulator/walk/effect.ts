@@ -78,7 +78,7 @@ export type Effect =
     }
   /** Sends a TCP reset or an ICMP error on behalf of the destination. With an `mtu`, the error is "too big". */
   | {
-      readonly kind: 'refusal'
+      readonly kind: 'rejection'
       readonly port: VirtualPort
       readonly changes: readonly Action[]
       readonly mtu: number

@@ -48,7 +48,7 @@ import { pushDifferences } from './rewrite.ts'
 import { Walk } from './walk.ts'
 
 type ConnectionAction = Extract<Action, { kind: 'track' | 'checkReply' }>
-type Rejection = Extract<Effect, { kind: 'refusal' }>
+type Rejection = Extract<Effect, { kind: 'rejection' }>
 
 /** The reusable state and results of a simulation. */
 export class Simulation extends Walk {
@@ -457,7 +457,7 @@ export class Simulation extends Walk {
   }
 
   #rejectionOf(port: VirtualPort, reason: DropReason, mtu: number): Rejection {
-    return { kind: 'refusal', port, changes: this.changes(this.entered), mtu, reason }
+    return { kind: 'rejection', port, changes: this.changes(this.entered), mtu, reason }
   }
 
   /** Saves the header before a copy of the packet takes another path. */

@@ -145,7 +145,7 @@ export class Walk {
     }
     const mask = maskOf(read)
     for (let at = 0; at < keyWords; at++) mask[at] = word(mask, at) | word(this.#more, at)
-    for (const one of known ?? []) if (equalKeys(one, mask)) return one
+    for (const other of known ?? []) if (equalKeys(other, mask)) return other
     return this.#keep(read, mask)
   }
 

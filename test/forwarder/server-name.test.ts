@@ -3,7 +3,7 @@
 import test from 'ava'
 import { putNames } from '../../driver/model/policy/peers.ts'
 import { putPolicy } from '../../driver/model/policy/policy.ts'
-import { limits as floodLimits } from '../../forwarder/refusal-floods.ts'
+import { limits as floodLimits } from '../../forwarder/rejection-floods.ts'
 import { limits } from '../../forwarder/tls/tables.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import type { Policy } from '../../topology/policy/list.ts'

@@ -50,5 +50,5 @@ export function isDnsClient(
 ): boolean {
   if (network?.internal !== false) return false
   if (endpoint.policy?.egress !== undefined) return true
-  return [endpoint, ...siblings].some((one) => one.usesDnsProxy === true)
+  return [endpoint, ...siblings].some((attachment) => attachment.usesDnsProxy === true)
 }

@@ -109,11 +109,11 @@ function readEntry(text: string, direction: Direction): PolicyEntry {
   if (text.includes('://')) throw new EntryError(describeUrl(text))
   const [, address = text, suffix] = /^(.*)\/([a-z].*|)$/.exec(text) ?? []
   const [peerText, portText] = splitPort(address)
-  const protocol = protocols.find((one) => one === suffix)
+  const protocol = protocols.find((protocol) => protocol === suffix)
   if (suffix === 'tls') return parseTlsEntry(peerText, portText, direction)
   if (suffix !== undefined && protocol === undefined)
     throw new EntryError(describeSuffix(address.replace(/\/[a-z].*/, ''), suffix))
-  if (protocols.some((one) => one === peerText) && portText === undefined)
+  if (protocols.some((protocol) => protocol === peerText) && portText === undefined)
     throw new EntryError(`the peer is missing; to allow every peer, write any/${peerText}`)
   const rest = text.slice(address.length - (portText === undefined ? 0 : portText.length + 1))
   const peer = parsePeer(peerText, rest, direction)

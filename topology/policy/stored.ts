@@ -83,7 +83,8 @@ export function expansionOf(reader: ListReader, { policy, writtenPolicy }: Endpo
 /** Returns an endpoint with the current entries of its stored lists, or the same object if it has them. */
 export function withCurrentLists(reader: ListReader, endpoint: Endpoint): Endpoint {
   const { policy } = expansionOf(reader, endpoint)
-  const isCurrent = (one: Direction) => policy?.[one]?.join() === endpoint.policy?.[one]?.join()
+  const isCurrent = (direction: Direction) =>
+    policy?.[direction]?.join() === endpoint.policy?.[direction]?.join()
   return directions.every(isCurrent) ? endpoint : { ...endpoint, policy }
 }
 

@@ -11,7 +11,8 @@ export class Digest {
 
   /** Replaces the value of a key. Undefined means that the key does not exist. */
   change(key: string, before: string | undefined, value: string | undefined): void {
-    for (const one of [before, value]) if (one !== undefined) this.#sum ^= hashOf(key, one)
+    for (const version of [before, value])
+      if (version !== undefined) this.#sum ^= hashOf(key, version)
   }
 }
 

@@ -124,13 +124,13 @@ export class ReplicaStore implements Store {
     for (const { job, failure } of ran) if (failure !== undefined) job.reject(failure.reason)
     const staged = ran.filter(({ failure }) => failure === undefined)
     try {
-      const commits = staged.filter((one) => one.changes.length > 0).length
+      const commits = staged.filter((transaction) => transaction.changes.length > 0).length
       if (commits > 0) await this.#write(this.#revision + commits, changes)
     } catch (error) {
       for (const { job } of staged) job.reject(error)
       return
     }
-    for (const one of staged) this.#publish(one)
+    for (const transaction of staged) this.#publish(transaction)
   }
 
   /** Writes a commit. After a failure the disk's content is unknown, so writes fail until it is rewritten. */

@@ -37,7 +37,7 @@ export function checkDhcpSubnet(value: DhcpSubnet): void {
   const cidr = parseCidr(subnet)
   if (cidr === undefined) {
     const field = (['gateway', 'server', 'mtu', 'routes'] as const).find(
-      (one) => value[one] !== undefined,
+      (field) => value[field] !== undefined,
     )
     if (field === undefined) return
     throw invalid(

@@ -78,7 +78,8 @@ function checkNextHop({ id, router, port: portId, gateway }: Route, outcome: Ind
 
 /** Returns whether a gateway is declared as a neighbour, or is another host in one of the port's subnets. */
 export function isOnLink(port: RouterPort, gateway: string): boolean {
-  if (port.onLink?.some((one) => canonicalAddress(one) === canonicalAddress(gateway))) return true
+  if (port.onLink?.some((address) => canonicalAddress(address) === canonicalAddress(gateway)))
+    return true
   const address = parseIp(gateway)
   if (address === undefined) return isOnLink6(port, gateway)
   if (port.neighbors?.some((neighbor) => neighbor.address === gateway)) return true
@@ -92,7 +93,8 @@ function isOnLink6(port: RouterPort, gateway: string): boolean {
   const address = parseIpv6(gateway)
   if (address === undefined || port.addresses6 === undefined) return false
   const canonical = canonicalAddress(gateway)
-  if (port.neighbors6?.some((one) => canonicalAddress(one.address) === canonical)) return true
+  if (port.neighbors6?.some((neighbor) => canonicalAddress(neighbor.address) === canonical))
+    return true
   const cidrs = port.addresses6.flatMap((text) => parseCidr6(text) ?? [])
   if (cidrs.some((cidr) => cidr.address === address)) return false
   if (isLinkLocal6(wordsOf6(address)[0])) return true

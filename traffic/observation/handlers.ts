@@ -96,15 +96,15 @@ function describeOtherName(dependencies: ObservationDependencies, name: string):
   const existing = reader.list('network').flatMap(({ id }) => names.get(id) ?? [])
   const selection = selector.find(name)
   const attached = new Set(selection?.endpoints.map(({ network }) => names.get(network)))
-  const own = [...new Set(existing)].filter((one) => attached.has(one)).sort()
+  const own = [...new Set(existing)].filter((network) => attached.has(network)).sort()
   const [first] = own
   if (selection !== undefined && first !== undefined)
-    return selection.kind === 'project' && !own.some((one) => observed.includes(one))
+    return selection.kind === 'project' && !own.some((network) => observed.includes(network))
       ? describeMissing(dependencies, first)
       : `${name} is a ${selection.kind}; specify a network: ${own.join(', ')}`
   const known = [...observed, ...existing]
   // Compose puts the project's name before the key of a network.
-  const similar = known.find((one) => one.endsWith(`_${name}`)) ?? closest(name, known)
+  const similar = known.find((network) => network.endsWith(`_${name}`)) ?? closest(name, known)
   const hint = similar ? `did you mean ${similar}?` : 'midonet status lists the networks'
   return `no network is named ${name}; ${hint}`
 }

@@ -99,11 +99,11 @@ export class Observation {
     const prefix =
       network.endsWith(`_${read.networkKey}`) && network.slice(0, -read.networkKey.length - 1)
     read.project = [saved.project, prefix].find(isName)
-    read.dns = [dnsProxyAddress, dnsProxyAddress6].find((one) => one === dns)
+    read.dns = [dnsProxyAddress, dnsProxyAddress6].find((address) => address === dns)
     for (const loss of losses) if (textsOf(saved.losses).includes(loss)) read.lose(loss)
     if (saved.isRunning === true) read.lose('agent-killed')
-    for (const one of Array.isArray(saved.services) ? saved.services : []) {
-      const fields = fieldsOf(one)
+    for (const stored of Array.isArray(saved.services) ? saved.services : []) {
+      const fields = fieldsOf(stored)
       const project = typeof fields.project === 'string' ? fields.project : undefined
       const service = isName(fields.name) ? read.service(fields.name, project) : undefined
       if (service === undefined) continue
@@ -265,13 +265,13 @@ export class Observation {
     const isPublic = entry.peer.kind !== 'cidr' || isInternet(addressOf(entry.peer.cidr))
     const merged = formatEntry({ ...entry, peer: { kind: isPublic ? 'internet' : 'any' } })
     if (ingress.has(merged) || ingress.has(formatEntry({ ...entry, peer: { kind: 'any' } }))) return
-    const similar = [...ingress].filter((one) => {
-      const { peer, ...rest } = parseEntry(one, direction)
+    const similar = [...ingress].filter((other) => {
+      const { peer, ...rest } = parseEntry(other, direction)
       if (peer.kind !== 'cidr' || formatEntry({ ...rest, peer: entry.peer }) !== text) return false
       return isInternet(addressOf(peer.cidr)) === isPublic
     })
     const isMany = text === merged || similar.length >= limits.clients
-    if (isMany) for (const one of similar) this.#size -= Number(ingress.delete(one))
+    if (isMany) for (const other of similar) this.#size -= Number(ingress.delete(other))
     this.#insert(service, direction, isMany ? merged : text)
   }
 
@@ -318,5 +318,5 @@ function isTime(value: unknown): value is number {
 }
 
 function textsOf(value: unknown): readonly string[] {
-  return Array.isArray(value) ? value.filter((one) => typeof one === 'string') : []
+  return Array.isArray(value) ? value.filter((item) => typeof item === 'string') : []
 }

@@ -291,7 +291,8 @@ export class Observer {
     const dependencies = this.#dependencies
     const endpoint = dependencies.recent.endpoint(id)
     if (endpoint === undefined) return true
-    if (!isLast && [id, sighting?.other].some((one) => this.#awaitsNames(one))) return false
+    if (!isLast && [id, sighting?.other].some((endpoint) => this.#awaitsNames(endpoint)))
+      return false
     const observation = this.#observationOf(endpoint)
     const service = observation && this.#serviceOf(observation, endpoint)
     if (observation === undefined) return true
@@ -373,9 +374,13 @@ export class Observer {
   #countTime(): void {
     const nowMs = this.#now()
     const networks = new Set([...this.#present].map((id) => this.#networkName(id)))
-    for (const one of this.observations.list().filter(({ isRunning }) => isRunning)) {
-      one.observedMs += Math.max(0, nowMs - one.lastMs)
-      Object.assign(one, { lastMs: nowMs, isRunning: networks.has(one.network), isChanged: true })
+    for (const observation of this.observations.list().filter(({ isRunning }) => isRunning)) {
+      observation.observedMs += Math.max(0, nowMs - observation.lastMs)
+      Object.assign(observation, {
+        lastMs: nowMs,
+        isRunning: networks.has(observation.network),
+        isChanged: true,
+      })
     }
   }
 }

@@ -132,8 +132,8 @@ export class ConnectionMap implements Connections {
       }
   }
 
-  put(one: TrackedConnection): void {
-    const { zone, key, mark, flags, leftMs, owner } = one
+  put(tracked: TrackedConnection): void {
+    const { zone, key, mark, flags, leftMs, owner } = tracked
     const { valueView: view } = this.#connections
     const write = (under: Uint32Array, written: number, other?: Uint32Array): void => {
       this.#writeKey(other !== undefined && (written & isOrigin) !== 0 ? zone ^ mark : zone, under)
@@ -148,7 +148,7 @@ export class ConnectionMap implements Connections {
         view.setUint32(connection.other + 4 * index, value, true)
       this.#connections.update()
     }
-    const [there, back] = directedKeysOf(one) ?? []
+    const [there, back] = directedKeysOf(tracked) ?? []
     if (there === undefined || back === undefined) write(key, flags)
     else {
       write(back, flags & ~isOrigin, there)

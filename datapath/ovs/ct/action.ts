@@ -93,7 +93,7 @@ function writeRange(out: Output, range: NatRange | 'known', key: FlowKey): void 
 
 function writeAddress(out: Output, type: number, address: number | bigint): void {
   const start = out.open(type)
-  for (const one of typeof address === 'number' ? [address] : wordsOf6(address)) out.be32(one)
+  for (const word of typeof address === 'number' ? [address] : wordsOf6(address)) out.be32(word)
   out.close(start)
 }
 

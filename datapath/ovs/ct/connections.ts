@@ -160,7 +160,7 @@ export class KernelConnections implements Connections {
   put(connection: TrackedConnection): void {
     const { table, zones } = this.#dependencies
     const { zone, owner, mark, flags, leftMs, translated } = connection
-    for (const one of [zone, owner]) this.#finishForgetting(one)
+    for (const affected of [zone, owner]) this.#finishForgetting(affected)
     this.remove(connection)
     const original = originOf(connection)
     const isOfCt = translated !== undefined

@@ -75,7 +75,7 @@ export class Zones {
 
   /** Marks the start of a census. */
   beginCount(): void {
-    for (const one of this.#byZone.values()) one.isTouched = false
+    for (const zone of this.#byZone.values()) zone.isTouched = false
   }
 
   /** Frees the unused kernel zones. `seen` are those that have entries. @throws DatapathError */

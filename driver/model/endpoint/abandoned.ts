@@ -19,13 +19,13 @@ export async function clearAbandonedEndpoints(context: DriverContext): Promise<v
   const { store, links, host, recent } = context
   if (!context.isDockerStarting()) return
   const abandoned = referrers(store, 'endpoint', 'host', host).filter(
-    (one) =>
-      one.cni === undefined &&
-      !recent.has(one.id) &&
-      (links.find(linkOf(store, one)) === undefined || context.hasRemovedSandbox(one)),
+    (endpoint) =>
+      endpoint.cni === undefined &&
+      !recent.has(endpoint.id) &&
+      (links.find(linkOf(store, endpoint)) === undefined || context.hasRemovedSandbox(endpoint)),
   )
   if (abandoned.length === 0) return
-  for (const link of abandoned.map((one) => linkOf(store, one)))
+  for (const link of abandoned.map((endpoint) => linkOf(store, endpoint)))
     if (links.find(link) !== undefined) links.remove(link)
   const { value: removed } = await store.transact((draft) => {
     const existing = abandoned.filter(({ id }) => draft.get('endpoint', id) !== undefined)
@@ -55,7 +55,7 @@ export function clearAbandonedAddress(
   if (found?.host !== host || found.gateway || recent.has(found.id)) return
   // The containers of another driver's network have no endpoints in the store.
   const networks = networksOverlapping(draft, hostCidr(found.address)).filter(
-    (one) => one.swarm !== true && (one.host ?? host) === host,
+    (network) => network.swarm !== true && (network.host ?? host) === host,
   )
   const isUsed = networks.some(({ bridge }) =>
     draft.isClaimed(staticEntryMark(bridge, found.address)),

@@ -241,7 +241,9 @@ export function changeMac(draft: Draft, id: string, from: string, to: string): v
   if (isEnforced(endpoint.policy)) return
   // Such an address is reserved for the container that will get the IP address in it.
   if (isDerivedMac(to) && to !== macOfEndpoint(endpoint.address, endpoint.address6 ?? id)) return
-  const stations = port.stations?.map((one) => (one.mac === from ? { ...one, mac: to } : one))
+  const stations = port.stations?.map((station) =>
+    station.mac === from ? { ...station, mac: to } : station,
+  )
   draft.put('port', { ...port, stations })
   draft.put('endpoint', { ...endpoint, mac: to })
 }

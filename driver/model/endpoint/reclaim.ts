@@ -53,8 +53,8 @@ export function takeAddress(
   const held =
     context.pending.size === 0
       ? []
-      : referrers(draft, 'address', 'pool', pool).filter((one) =>
-          isPending(context, 'address', one.id),
+      : referrers(draft, 'address', 'pool', pool).filter((reserved) =>
+          isPending(context, 'address', reserved.id),
         )
   const wanted = request.address && addressId(pool, canonicalAddress(request.address))
   if (wanted !== undefined && held.some(({ id }) => id === wanted)) draft.delete('address', wanted)
@@ -74,12 +74,12 @@ function takeHeld(
   held: readonly Address[],
 ): string {
   let failure: unknown
-  for (const one of held) {
-    draft.delete('address', one.id)
+  for (const reserved of held) {
+    draft.delete('address', reserved.id)
     try {
       return requestAddress(draft, pool, request)
     } catch (error) {
-      draft.put('address', one)
+      draft.put('address', reserved)
       failure = error
     }
   }
@@ -116,12 +116,14 @@ export async function clearPorts(
   const isWanted = ({ publications }: Endpoint) =>
     publications.some(({ protocol, hostPort }) =>
       wanted.some(
-        (one) =>
-          one.protocol === protocol && one.hostPort <= hostPort && hostPort <= one.hostPortEnd,
+        (request) =>
+          request.protocol === protocol &&
+          request.hostPort <= hostPort &&
+          hostPort <= request.hostPortEnd,
       ),
     )
   const conflicting = marked(store, 'endpoint', publisherMark(host)).filter(
-    (one) => isWanted(one) && isStale(context, one),
+    (endpoint) => isWanted(endpoint) && isStale(context, endpoint),
   )
   if (conflicting.length === 0) return
   await store.transact((draft) => {

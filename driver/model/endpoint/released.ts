@@ -60,7 +60,7 @@ export function takeUnusedAddress(
       address = resting.shift()
       if (address === undefined) throw error
     }
-  for (const one of [...skipped, ...resting]) draft.delete('address', addressId(pool.id, one))
+  for (const unused of [...skipped, ...resting]) draft.delete('address', addressId(pool.id, unused))
   return address
 }
 

@@ -212,7 +212,7 @@ function poolsOf(
       .every((address) => reader.get('address', addressId(id, addressOf(address))) !== undefined)
   return subnetsOf(first).map(({ subnet }) => {
     const pool = poolsOverlapping(reader, subnet).find(
-      (one) => one.subnet === subnet && isUsed(one),
+      (pool) => pool.subnet === subnet && isUsed(pool),
     )
     if (pool !== undefined) return pool
     const reason = "it uses Docker's IPAM driver or another address space"

@@ -34,7 +34,7 @@ export function findIdleLinks(
   const subnets = [...network.subnets, ...network.subnets6].map(({ subnet }) => subnet)
   const conflicts = ({ id, addresses, addresses6 = [] }: RouterPort) =>
     id === routerEndOf(network.id) ||
-    [...addresses, ...addresses6].some((one) => subnets.some((own) => cidrsOverlap(one, own)))
+    [...addresses, ...addresses6].some((cidr) => subnets.some((own) => cidrsOverlap(cidr, own)))
   const candidates = new Set([
     routerEndOf(network.id),
     ...referrers(reader, 'port', 'bridge', bridge).flatMap(({ peer }) => peer ?? []),

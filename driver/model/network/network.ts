@@ -109,7 +109,9 @@ function mtuOf(draft: Draft, { options }: NetworkPlan): number {
 }
 
 function networksOnRouter(reader: Reader, router: string | undefined): readonly Network[] {
-  return referrers(reader, 'network', 'router', router).filter((one) => one.router === router)
+  return referrers(reader, 'network', 'router', router).filter(
+    (network) => network.router === router,
+  )
 }
 
 interface SharedGateway {

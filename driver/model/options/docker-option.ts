@@ -156,7 +156,7 @@ export function unknownOption(key: string, known: readonly string[]): DriverErro
     )
   const lastLabel = (name: string) => name.toLowerCase().replace(/^.*\./, '')
   const label = closest(lastLabel(key), known.map(lastLabel))
-  const suggestion = known.find((one) => lastLabel(one) === label)
+  const suggestion = known.find((option) => lastLabel(option) === label)
   const list =
     known.length === 0
       ? 'no options are supported here'

@@ -89,7 +89,9 @@ export function readNetworkOptions(options: Readonly<Record<string, unknown>>): 
   return {
     router: readName(given, `${prefix}router`),
     provider: readProvider(given),
-    bridge: [readBridge(given), readName(given, networkNameKey)].find((one) => one !== undefined),
+    bridge: [readBridge(given), readName(given, networkNameKey)].find(
+      (value) => value !== undefined,
+    ),
     mtu: readMtu(mtuKey, given[mtuKey]),
     gatewayMode: readGatewayMode(given[`${prefix}gateway`]),
     internal: options[internalKey] === true,
@@ -150,7 +152,7 @@ export function readEndpointOptions(options: Readonly<Record<string, unknown>>):
 export function readDnsServers(options: Readonly<Record<string, unknown>>): readonly string[] {
   return [options[dnsServersKey]]
     .flat()
-    .flatMap((one) => (typeof one === 'string' ? canonicalAddress(one) : []))
+    .flatMap((server) => (typeof server === 'string' ? canonicalAddress(server) : []))
 }
 
 /** Parses a list of allowed addresses into canonical form. @throws DriverError code `INVALID_OPTION` */

@@ -51,7 +51,12 @@ export function checkDnsServer(
 ): void {
   if (network.internal || bypassesGroups(network) || !needsDnsProxy(endpoint.policy)) return
   // Docker omits the DNS servers if another network of the container has already published its ports.
-  if ([endpoint, ...siblingsOf(reader, endpoint)].some((one) => one.usesDnsProxy === true)) return
+  if (
+    [endpoint, ...siblingsOf(reader, endpoint)].some(
+      (attachment) => attachment.usesDnsProxy === true,
+    )
+  )
+    return
   const option = restrictsEgress(endpoint.policy)
     ? policyOptionNames.egress
     : policyOptionNames.observe

@@ -55,7 +55,9 @@ export function ensureInternetChain(
 export function hasHostPeers(reader: Reader, host: string): boolean {
   return (
     reader.get('addressGroup', hostGroupId(host)) !== undefined ||
-    directions.some((one) => reader.get('chain', internetChainId(host, one)) !== undefined)
+    directions.some(
+      (direction) => reader.get('chain', internetChainId(host, direction)) !== undefined,
+    )
   )
 }
 
@@ -74,7 +76,7 @@ export function planHostPeers(
     const chain = internetChainId(host, direction)
     if (reader.get('chain', chain) === undefined) continue
     const wanted = internetRules(reader, host, direction, cidrs)
-    const present = referrers(reader, 'rule', 'chain', chain).filter((one) => one.chain === chain)
+    const present = referrers(reader, 'rule', 'chain', chain).filter((rule) => rule.chain === chain)
     present.sort((a, b) => a.position - b.position)
     if (isDeepStrictEqual(present, wanted)) continue
     writes.push((draft) => {
@@ -103,7 +105,7 @@ function internetRules(
   const local = new Set([...cidrs, ...virtual].map(subnetOf).filter(isPublic))
   const excluded = [...privateRanges, ...specialRanges, ...[...local].sort()]
   const translated =
-    direction === 'egress' ? excluded.flatMap((one) => throughNat64(one) ?? []) : []
+    direction === 'egress' ? excluded.flatMap((subnet) => throughNat64(subnet) ?? []) : []
   const accepted = ['0.0.0.0/0', globalRange6, ...(direction === 'egress' ? [nat64Range] : [])]
   return numbered(internetChainId(host, direction), [
     ...[...excluded, ...translated].map((range): Line => [within(range), { kind: 'return' }]),

@@ -21,7 +21,7 @@ export function networksAround(reader: Reader, { bridge, router }: Network): rea
   const routed = marked(reader, 'network', deviceMark('router', router ?? ''))
   return [
     ...marked(reader, 'network', deviceMark('bridge', bridge)),
-    ...routed.filter((one) => one.bridge !== bridge),
+    ...routed.filter((other) => other.bridge !== bridge),
   ]
 }
 
@@ -102,13 +102,13 @@ export function findWrongMembers(reader: Reader, host: string): readonly Correct
   return networks.flatMap((network) => {
     if (!isNearPolicy(reader, network)) return []
     const own = referrers(reader, 'endpoint', 'network', network.id).filter(
-      (one) => one.host === host && reader.get('dockerName', one.id) !== undefined,
+      (endpoint) => endpoint.host === host && reader.get('dockerName', endpoint.id) !== undefined,
     )
     const [first] = own
     if (first === undefined) return []
     const addresses = new Set(own.flatMap(addressesOfEndpoint))
     const wanted = groupBy(
-      own.flatMap((one) => groupsOf(reader, one).map((id) => [id, one] as const)),
+      own.flatMap((peer) => groupsOf(reader, peer).map((id) => [id, peer] as const)),
       ([id]) => id,
     )
     return groupsAround(reader, first).flatMap((id) => {
@@ -116,8 +116,8 @@ export function findWrongMembers(reader: Reader, host: string): readonly Correct
       if (group === undefined) return []
       const members = new Set(completeGroup(reader, group).addresses)
       const named = new Set(wanted.get(id)?.flatMap(([, one]) => addressesOfEndpoint(one)))
-      const come = [...named].filter((one) => !members.has(one))
-      const gone = [...members].filter((one) => addresses.has(one) && !named.has(one))
+      const come = [...named].filter((address) => !members.has(address))
+      const gone = [...members].filter((address) => addresses.has(address) && !named.has(address))
       return come.length + gone.length === 0 ? [] : { group: id, come, gone }
     })
   })
@@ -133,7 +133,9 @@ function groupsAround(reader: Reader, endpoint: Endpoint): readonly string[] {
   const own = reader.get('network', endpoint.network)
   const ids = new Set<string>()
   for (const network of own === undefined ? [] : networksAround(reader, own)) {
-    const policies = marked(reader, 'endpoint', policyMark(network.id)).map((one) => one.policy)
+    const policies = marked(reader, 'endpoint', policyMark(network.id)).map(
+      (endpoint) => endpoint.policy,
+    )
     // Replicas have equal policies.
     for (const policy of new Map(
       policies.map((policy) => [JSON.stringify(policy), policy]),
@@ -159,8 +161,9 @@ export function putVipNames(
     const isKept = (id: string) =>
       (before.address === now?.address && groups.includes(id)) ||
       referrers(draft, 'endpoint', 'network', before.network).some(
-        (one) =>
-          addressesOfEndpoint(one).includes(before.address) && groupsOf(draft, one).includes(id),
+        (endpoint) =>
+          addressesOfEndpoint(endpoint).includes(before.address) &&
+          groupsOf(draft, endpoint).includes(id),
       )
     const former = groupsOfVip(draft, before).filter((id) => !isKept(id))
     change(draft, former, { come: [], gone: [before.address] })

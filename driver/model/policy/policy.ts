@@ -104,10 +104,10 @@ function putList(draft: Draft, plan: ListPlan): string {
     : entries.map((parsed, entry) => ({ ...parsed, entry }))
   const ownCount = policy[direction].length
   const own = all.filter(({ entry }) => entry < ownCount)
-  const aliases = own.flatMap((one) => {
-    const peer = one.names === undefined ? containerPeerOf(one.peer) : undefined
+  const aliases = own.flatMap((entry) => {
+    const peer = entry.names === undefined ? containerPeerOf(entry.peer) : undefined
     // Docker resolves an alias without the proxy, and such a container would be open under any server name.
-    return one.peer.kind === 'dns' && peer !== undefined && !one.isTls ? { ...one, peer } : []
+    return entry.peer.kind === 'dns' && peer !== undefined && !entry.isTls ? { ...entry, peer } : []
   })
   const lines: readonly ListLine[] = [
     ...preambleOf(network).map((line) => ({ line })),
@@ -178,10 +178,10 @@ function sharedLines(
   const wide = entries.filter(isWide)
   const subnets = [...network.subnets, ...network.subnets6]
   // The host appears with the gateway's address, which is inside the subnet.
-  const viaGateways = wide.flatMap((one) =>
+  const viaGateways = wide.flatMap((entry) =>
     gatewaysOf(network)
-      .filter((address) => one.peer.kind !== 'cidr' || isWithin(address, one.peer.cidr))
-      .map((address) => ({ ...one, peer: { kind: 'cidr', cidr: hostCidr(address) } as const })),
+      .filter((address) => entry.peer.kind !== 'cidr' || isWithin(address, entry.peer.cidr))
+      .map((address) => ({ ...entry, peer: { kind: 'cidr', cidr: hostCidr(address) } as const })),
   )
   const own = wide.length === 0 ? [] : subnets.map(({ subnet }) => subnet)
   const link = wide.length === 0 ? [] : [...own, ...linkRanges]

@@ -43,8 +43,8 @@ export function usesOf(reader: Reader, name: string): readonly ListUse[] {
       return referencesIn(written).includes(name) ? { kind, id, host, direction, written } : []
     })
   return [
-    ...referrers(reader, 'endpoint', 'policyList', name).flatMap((one) =>
-      uses('endpoint', one, one.writtenPolicy),
+    ...referrers(reader, 'endpoint', 'policyList', name).flatMap((endpoint) =>
+      uses('endpoint', endpoint, endpoint.writtenPolicy),
     ),
     ...reader
       .list('network')
@@ -123,11 +123,13 @@ async function renewAlone(store: Store, id: string): Promise<void> {
 
 function closed(reader: Reader, endpoint: Endpoint): Endpoint {
   const { policy } = withCurrentLists(reader, endpoint)
-  const changed = directions.filter((one) => `${policy?.[one]}` !== `${endpoint.policy?.[one]}`)
+  const changed = directions.filter(
+    (direction) => `${policy?.[direction]}` !== `${endpoint.policy?.[direction]}`,
+  )
   if (changed.length === 0) return endpoint
   return {
     ...endpoint,
-    policy: { ...policy, ...Object.fromEntries(changed.map((one) => [one, []])) },
+    policy: { ...policy, ...Object.fromEntries(changed.map((direction) => [direction, []])) },
   }
 }
 
@@ -140,8 +142,8 @@ function renewContainer(
   const endpoint = draft.get('endpoint', id)
   if (endpoint === undefined) return
   const before = [endpoint, ...otherEndpointsOf(draft, endpoint)]
-  const all = before.map((one) => change(draft, one))
-  const changed = all.filter((one) => !before.includes(one))
-  for (const one of changed) draft.put('endpoint', one)
+  const all = before.map((endpoint) => change(draft, endpoint))
+  const changed = all.filter((endpoint) => !before.includes(endpoint))
+  for (const endpoint of changed) draft.put('endpoint', endpoint)
   if (changed.length > 0) renewLists(draft, all)
 }

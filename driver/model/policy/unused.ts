@@ -142,10 +142,10 @@ function findUnchecked({ peer, ports, isTls }: PolicyEntry, subject: Subject): s
     return 'the name is the alias of a container, which /tls does not allow; remove /tls'
   const plain = patternsMatching(peer.name).flatMap((name) => plainWithName(subject.egress, name))
   const wider = plain.find(
-    (one) =>
-      (one.protocol ?? 'tcp') === 'tcp' &&
-      (one.ports?.first ?? 0) <= ports.first &&
-      (one.ports?.last ?? ports.last) >= ports.last,
+    (other) =>
+      (other.protocol ?? 'tcp') === 'tcp' &&
+      (other.ports?.first ?? 0) <= ports.first &&
+      (other.ports?.last ?? ports.last) >= ports.last,
   )
   return (
     wider &&
@@ -159,7 +159,7 @@ function hasEgress(reader: Reader, { network }: Endpoint): boolean {
 
 function reasonOf(peer: Peer, subject: Subject): string | undefined {
   const { reader, places, extraHosts } = subject
-  const isConfined = !places.some((one) => hasEgress(reader, one))
+  const isConfined = !places.some((place) => hasEgress(reader, place))
   const confined = 'an internal network does not reach the outside; remove the entry'
   switch (peer.kind) {
     case 'internet':
@@ -188,7 +188,7 @@ function reasonOf(peer: Peer, subject: Subject): string | undefined {
       if (cidr === '0.0.0.0/32' || cidr === '::/128')
         return 'no packet has this address; for all addresses, write any'
       const own = places.flatMap(addressesOfEndpoint)
-      if (own.length > 0 && !own.some((one) => isIpv6(one) === isIpv6(cidr)))
+      if (own.length > 0 && !own.some((address) => isIpv6(address) === isIpv6(cidr)))
         return subject.isCommon
           ? undefined
           : `the container has no IPv${isIpv6(cidr) ? 6 : 4} address; remove the entry`

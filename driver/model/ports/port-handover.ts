@@ -24,7 +24,7 @@ export function takeOverIpv4(draft: Draft, id: string): void {
   for (const sibling of publishingSiblings(draft, endpoint)) {
     const rest = sibling.publications.flatMap((mapping): PortMapping[] => {
       const { ipv4, ipv6 } = scopeOf(mapping.hostAddress)
-      if (!ipv4 || !taken.some((one) => collides(one, mapping))) return [mapping]
+      if (!ipv4 || !taken.some((other) => collides(other, mapping))) return [mapping]
       const keepsIpv6 = ipv6 && familiesOf(draft, sibling, mapping).ipv6
       return keepsIpv6 ? [{ ...mapping, hostAddress: everyIpv6 }] : []
     })
@@ -46,7 +46,10 @@ export function leaveEndpoint(draft: Draft, id: string): void {
 
 /** Adds the mappings that an endpoint had to those of `heir`, as far as it can serve them. */
 export function inheritPorts(draft: Draft, endpoint: Endpoint, heir: Endpoint): void {
-  const requests = endpoint.publications.map((one) => ({ ...one, hostPortEnd: one.hostPort }))
+  const requests = endpoint.publications.map((publication) => ({
+    ...publication,
+    hostPortEnd: publication.hostPort,
+  }))
   const hasOtherGateway6 = publishingSiblings(draft, heir).length > 0
   const inherited = placeRequests(draft, heir, requests, hasOtherGateway6)
     .requests.map(({ protocol, hostAddress, hostPort, port }) => ({
@@ -56,7 +59,9 @@ export function inheritPorts(draft: Draft, endpoint: Endpoint, heir: Endpoint): 
       port,
     }))
     .filter((mapping) => publisherOf(draft, heir, mapping) === undefined)
-  const own = heir.publications.filter((one) => !inherited.some((other) => collides(one, other)))
+  const own = heir.publications.filter(
+    (publication) => !inherited.some((other) => collides(publication, other)),
+  )
   publish(draft, heir.id, [...own, ...inherited])
 }
 
@@ -71,7 +76,10 @@ function findNextGateway(draft: Draft, endpoint: Endpoint): Endpoint | undefined
     return network?.gatewayMode === 'virtual' && !network.internal ? network.router : undefined
   }
   const siblings = siblingsOf(draft, endpoint).filter(
-    (one) => isSibling(endpoint, one) && one[family] !== undefined && routerOf(one) !== undefined,
+    (sibling) =>
+      isSibling(endpoint, sibling) &&
+      sibling[family] !== undefined &&
+      routerOf(sibling) !== undefined,
   )
   if (new Set(siblings.map(routerOf)).size !== 1) return undefined
   return siblings.find(({ address6 }) => address6 !== undefined) ?? siblings[0]

@@ -54,7 +54,9 @@ export function placeRequests(
   const ephemeral = readEphemeralPorts()
   const placed = requests.flatMap((given) => {
     const request = withRange(given, ephemeral)
-    const isServed = others.some((other) => other.publications.some((one) => isFor(one, request)))
+    const isServed = others.some((other) =>
+      other.publications.some((publication) => isFor(publication, request)),
+    )
     const serves = familiesOf(reader, endpoint, request)
     const hostAddress = placeOf(request, {
       ipv4: serves.ipv4 && (isIpv4Only || !isServed),

@@ -117,7 +117,7 @@ export function planServices(
   const pools = new Set<string>()
   for (const network of networksServed(draft))
     for (const service of services) {
-      const vip = service.virtualIps.find((one) => one.network === network.id)
+      const vip = service.virtualIps.find((vip) => vip.network === network.id)
       if (vip === undefined) continue
       restoreNetwork(draft, network.id)
       if (vip.address.includes(':')) continue
@@ -193,7 +193,7 @@ function namesOf({ name, aliases = [] }: DockerService, network: string): string
     ...aliases.filter((alias) => alias.network === network).map((alias) => alias.name),
   ]
   return [...new Set(names)]
-    .filter((one) => hostNameSchema.safeParse(one).success)
+    .filter((name) => hostNameSchema.safeParse(name).success)
     .slice(0, limits.names)
 }
 
@@ -202,14 +202,14 @@ function namesOf({ name, aliases = [] }: DockerService, network: string): string
  * hosts.
  */
 function publishes(reader: Reader, network: Network, { virtualIps }: DockerService): boolean {
-  const hasEgress = (one: Network | undefined) =>
-    one?.swarm === true &&
-    one.router !== undefined &&
-    one.provider === undefined &&
-    !one.internal &&
-    one.gatewayMode === 'virtual'
+  const hasEgress = (network: Network | undefined) =>
+    network?.swarm === true &&
+    network.router !== undefined &&
+    network.provider === undefined &&
+    !network.internal &&
+    network.gatewayMode === 'virtual'
   return (
-    virtualIps.find((one) => hasEgress(reader.get('network', one.network)))?.network === network.id
+    virtualIps.find((vip) => hasEgress(reader.get('network', vip.network)))?.network === network.id
   )
 }
 

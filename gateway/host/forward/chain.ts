@@ -154,8 +154,8 @@ function plainTruthOf(condition: Condition, packets: Forwarded): Truth {
       const all = packets.family === 4 ? '0.0.0.0/0' : '::/0'
       const block = parseBlock(packets[condition.field] ?? all)
       if (block === undefined) return 'unknown'
-      if (condition.blocks.some((one) => blockCovers(one, block))) return 'yes'
-      return condition.blocks.some((one) => blocksOverlap(one, block)) ? 'some' : 'no'
+      if (condition.blocks.some((listed) => blockCovers(listed, block))) return 'yes'
+      return condition.blocks.some((listed) => blocksOverlap(listed, block)) ? 'some' : 'no'
     }
     case 'port': {
       if (packets.port === undefined) return 'some'

@@ -48,7 +48,7 @@ export function findDroppingChains(
   const samples = outside.map((name) => sampleTraffic(state, family, name))
   return chains.flatMap((chain): Problem[] => {
     // A firewall may allow only one of several external interfaces.
-    const drops = samples.map((traffic) => traffic.flatMap((one) => dropOf(chain, one) ?? []))
+    const drops = samples.map((traffic) => traffic.flatMap((sample) => dropOf(chain, sample) ?? []))
     const [[first] = []] = drops
     if (first === undefined || drops.some(({ length }) => length === 0)) return []
     const { traffic, by } = first
@@ -132,7 +132,7 @@ function sampleTraffic(state: DesiredState, family: Family, outside: string): re
   const egress = state.uplinks.flatMap(({ interface: name, router, subnets, ...uplink }) => {
     const routed = subnets
       .map(({ subnet }) => subnet)
-      .filter((one) => isIpv6(one) === (family === 6))
+      .filter((subnet) => isIpv6(subnet) === (family === 6))
     const link = family === 4 ? uplink.routerAddress : uplink.link6?.inside
     // Subnets in NAT mode reach the host with the router's address on the uplink.
     const sources = routed.length > 0 || link === undefined ? routed : [hostCidr(link)]

@@ -40,7 +40,7 @@ export async function readNftChains(
   for (const table of new Set(bases.map(tableOf))) {
     const rules = await readRules(run, table.split(' '))
     if (rules === undefined) continue
-    for (const { name, policy } of bases.filter((one) => tableOf(one) === table)) {
+    for (const { name, policy } of bases.filter((base) => tableOf(base) === table)) {
       const verdict = policy === 'drop' ? 'drop' : 'accept'
       chains.push({ command: 'nft', table, name: String(name), policy: verdict, rules })
     }
@@ -149,14 +149,16 @@ function parseMatch({ op, left, right }: Node, sets: Sets): readonly Condition[]
     implied.push({ field: 'family', family: protocol === 'ip' ? 4 : 6 })
   else if (typeof protocol === 'string' && protocol !== 'th')
     implied.push({ field: 'protocol', names: [protocol] })
-  const values = elementsOf(right, sets)?.map((one) => fieldsOf(fieldsOf(one).elem).val ?? one)
+  const values = elementsOf(right, sets)?.map(
+    (element) => fieldsOf(fieldsOf(element).elem).val ?? element,
+  )
   if (values === undefined || !['==', '!=', 'in'].includes(String(op))) return [...implied, unknown]
   const key = ct === undefined ? (fieldsOf(meta).key ?? field) : `ct ${fieldsOf(ct).key}`
   return [...implied, { ...conditionOf(key, values), isNegated: op === '!=' }]
 }
 
 function conditionOf(key: unknown, values: readonly unknown[]): Condition {
-  const names = values.every((one) => typeof one === 'string') ? values : undefined
+  const names = values.every((value) => typeof value === 'string') ? values : undefined
   switch (key) {
     case 'iif':
     case 'iifname':
@@ -180,7 +182,7 @@ function conditionOf(key: unknown, values: readonly unknown[]): Condition {
     case 'saddr':
     case 'daddr': {
       const blocks = values.map(blockOf)
-      if (!blocks.every((one) => one !== undefined)) return unknown
+      if (!blocks.every((block) => block !== undefined)) return unknown
       return { field: key === 'saddr' ? 'source' : 'destination', blocks }
     }
     case 'dport': {

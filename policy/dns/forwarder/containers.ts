@@ -30,7 +30,7 @@ export async function findUnreachable(
   const drivers = ['macvlan', 'ipvlan', 'bridge']
   const lists = await Promise.all(drivers.map((driver) => docker.client.networks(driver)))
   const unrouted = new Set(
-    lists.flat().flatMap((one) => (drivers.includes(one.driver) ? one.id : [])),
+    lists.flat().flatMap((network) => (drivers.includes(network.driver) ? network.id : [])),
   )
   const suspects = others.filter(({ endpoints }) =>
     endpoints.every((endpoint) => unrouted.has(endpoint.network)),

@@ -59,8 +59,8 @@ export async function openForwarder(
     source: links,
     handle: (events) => {
       // Each address on a bridge comes and goes with a veth pair.
-      const isForeign = (one: (typeof events)[number]) =>
-        one.kind === 'link' && !isVethName((one.link ?? one.before)?.name ?? '')
+      const isForeign = (event: (typeof events)[number]) =>
+        event.kind === 'link' && !isVethName((event.link ?? event.before)?.name ?? '')
       if (events.some((event) => event.kind === 'lost' || isForeign(event))) resync()
     },
     resync,
@@ -69,9 +69,11 @@ export async function openForwarder(
     name: 'dns-forwarder-lists',
     source: store,
     handle: ({ changes }) => {
-      const isListed = (one: (typeof changes)[number]) =>
-        one.kind === 'endpoint' &&
-        [one.before, one.value].some((it) => it?.host === hostId && it.policy?.egress !== undefined)
+      const isListed = (change: (typeof changes)[number]) =>
+        change.kind === 'endpoint' &&
+        [change.before, change.value].some(
+          (it) => it?.host === hostId && it.policy?.egress !== undefined,
+        )
       if (changes.some(isListed)) resync()
     },
     resync,
@@ -97,7 +99,8 @@ function identifier({ links, gateway }: ForwarderCore): (source: string) => stri
   const subnetsOf = cachedByIdentity((all: ReturnType<typeof links.addresses>) =>
     all
       .filter(
-        (one) => one.cidr === `${hostSource}/32` || links.find(one.interface)?.kind === 'bridge',
+        (address) =>
+          address.cidr === `${hostSource}/32` || links.find(address.interface)?.kind === 'bridge',
       )
       .map(({ interface: name, cidr }) => {
         const { first, last } = requireBlock(cidr)

@@ -133,7 +133,7 @@ export class ListedAddresses {
   #noteHidden(hidden: readonly Endpoint[]): boolean {
     const before = this.#hiddenAddresses
     this.#hidden = hidden
-    this.#hiddenAddresses = hidden.flatMap((one) => this.#askDocker(one) ?? []).join()
+    this.#hiddenAddresses = hidden.flatMap((container) => this.#askDocker(container) ?? []).join()
     return this.#hiddenAddresses !== before
   }
 

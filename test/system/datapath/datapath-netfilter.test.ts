@@ -1,6 +1,6 @@
 /**
  * Compares MidoNet's connection trackers with the kernel's nf_conntrack. The same packets must give the same
- * verdict, state and timeout. The manual's page on connection tracking lists the intended differences.
+ * verdict, state and timeout. docs/development/internals.md lists the intended differences.
  */
 
 import { readFileSync } from 'node:fs'

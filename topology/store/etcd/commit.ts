@@ -118,8 +118,8 @@ function requiredKeys({ kind, id, value }: Change, reader: Reader): readonly str
     ? referencesOf(entryOf(kind, id, value))
     : owners.map((owner) => ({ kind: owner, id }))
   // An object that the same commit creates is not in etcd yet.
-  return required.flatMap((one) =>
-    reader.get(one.kind, one.id) ? objectKey(one.kind, one.id) : [],
+  return required.flatMap((reference) =>
+    reader.get(reference.kind, reference.id) ? objectKey(reference.kind, reference.id) : [],
   )
 }
 

@@ -130,10 +130,10 @@ function writtenKeys(changes: readonly Change[]): ReadonlySet<string> | undefine
     if (!containerKinds.has(kind)) return undefined
     keys.add(keyOf(id))
     // The holders of a mark are read with their values, so a mark that stays counts too.
-    for (const one of [before, value])
-      if (one !== undefined)
+    for (const version of [before, value])
+      if (version !== undefined)
         // TypeScript cannot relate the value's type to the kind.
-        for (const mark of marksOf({ kind, id, value: one } as Entry)) keys.add(keyOf(mark))
+        for (const mark of marksOf({ kind, id, value: version } as Entry)) keys.add(keyOf(mark))
     if (keys.size > limits.written) return undefined
   }
   return keys

@@ -53,7 +53,8 @@ export async function openEtcdStore(url: string, options: EtcdSettings = {}): Pr
 /** Returns the endpoints in a URL. @throws StoreError code `UNSUPPORTED` */
 export function endpointsOf(url: string): readonly string[] {
   const endpoints = url.slice('etcd://'.length).split(',')
-  const isEndpoint = (one: string) => /^(\[[0-9a-fA-F:]+\]|[0-9A-Za-z.-]+):\d{1,5}$/.test(one)
+  const isEndpoint = (endpoint: string) =>
+    /^(\[[0-9a-fA-F:]+\]|[0-9A-Za-z.-]+):\d{1,5}$/.test(endpoint)
   if (url.startsWith('etcd://') && endpoints.every(isEndpoint)) return endpoints
   const message = 'specify the host and port of each member, as in etcd://h1:2379,h2:2379,h3:2379'
   throw new StoreError('UNSUPPORTED', message)

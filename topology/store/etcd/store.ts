@@ -160,7 +160,7 @@ export class EtcdStore implements Store {
 
   get warnings(): readonly Problem[] {
     const { client, lease } = this.#dependencies
-    const own = [lease.problem, this.#decoder.problem].filter((one) => one !== undefined)
+    const own = [lease.problem, this.#decoder.problem].filter((problem) => problem !== undefined)
     return [...(client.warnings ?? []), ...own]
   }
 
@@ -367,9 +367,9 @@ export class EtcdStore implements Store {
       for (const { key } of events) this.#decoder.forget(key)
       // The deleted objects may have expired with the lease, and must not be restored.
       this.#restorer.cancel(deletedBy(commit.group))
-      for (const one of commit.group.staged) {
-        this.#publish(one.changes)
-        if (one.failure === undefined) one.job.resolve()
+      for (const transaction of commit.group.staged) {
+        this.#publish(transaction.changes)
+        if (transaction.failure === undefined) transaction.job.resolve()
       }
     } else {
       changes = events.flatMap((event) => this.#decoder.decode(event.key, event.value))

@@ -103,7 +103,11 @@ function validitiesOf(file: string | undefined, pem = ''): readonly Validity[] {
     const blocks = pem.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [pem]
     return blocks
       .map((block) => new X509Certificate(block))
-      .map((one) => ({ file, fromMs: Date.parse(one.validFrom), toMs: Date.parse(one.validTo) }))
+      .map((certificate) => ({
+        file,
+        fromMs: Date.parse(certificate.validFrom),
+        toMs: Date.parse(certificate.validTo),
+      }))
       .sort((a, b) => a.toMs - b.toMs)
   } catch (cause) {
     const message = `${file} contains no valid certificate; specify a PEM file`

@@ -3,7 +3,7 @@
  * sends the error. If a port sends far more than it can get errors for, the datapath drops them itself for a while.
  */
 import type { Zone } from '../simulator/state/zones.ts'
-import { refusalsTag, type Tag } from '../simulator/table/tag.ts'
+import { rejectionsTag, type Tag } from '../simulator/table/tag.ts'
 
 /** The definition of a flood. */
 export const limits = {
@@ -15,7 +15,7 @@ export const limits = {
 } as const
 
 /** Maintains `isMuted` of the ports' zones. The methods return the tags of the flows that depend on it. */
-export class RefusalFloods {
+export class RejectionFloods {
   readonly #counts = new Map<Zone, number>()
   #periodEndMs = 0
   /** The time at which each muted port gets errors again. */
@@ -31,7 +31,7 @@ export class RefusalFloods {
     if (count < limits.packets || zone.isMuted) return []
     zone.isMuted = true
     this.#muted.set(zone, nowMs + limits.mutedMs)
-    return [refusalsTag(zone.number)]
+    return [rejectionsTag(zone.number)]
   }
 
   tick(nowMs: number): readonly Tag[] {
@@ -40,7 +40,7 @@ export class RefusalFloods {
       if (endMs > nowMs) break
       this.#muted.delete(zone)
       zone.isMuted = false
-      tags.push(refusalsTag(zone.number))
+      tags.push(rejectionsTag(zone.number))
     }
     return tags
   }
