@@ -38,12 +38,16 @@ export function obstacleOf({
 export function fetchEtcd(target: Target, isRelease: boolean): string {
   const name = `bundled-etcd-3.${release.minor}-${target.name}`
   const folder = join(isRelease ? workOf(target) : cache, name)
-  fillOnce(folder, (work) => downloadEtcd(work, target, searchedSuites))
+  fillOnce(folder, (work) => downloadEtcd(work, target))
   return folder
 }
 
 /** Fills a folder from the first release that has a suitable etcd. @throws PackagingError */
-export function downloadEtcd(to: string, target: Target, suites: readonly string[]): void {
+export function downloadEtcd(
+  to: string,
+  target: Target,
+  suites: readonly string[] = searchedSuites,
+): void {
   const obstacles: string[] = []
   for (const suite of suites) {
     const archive = new Archive(join(to, 'apt'), suite, target)
@@ -99,11 +103,15 @@ function unpack(to: string, archive: Archive, server: Control): void {
   )
   // Every binary package has the notice of its source, so the smallest is enough.
   const candidates = archive
-    .find(`?or(?false,${linked.map(({ name }) => `?source-package(^${name}$)`).join(',')})`)
+    .find(`?or(?false,${linked.map(({ name }) => `?source-package(^${name})`).join(',')})`)
     .toSorted((a, b) => Number(a.Size) - Number(b.Size))
+  const builtFrom = (name: string) =>
+    [server, ...candidates].find((control) => sourceOf(control).name === name)
   const sources = [sourceOf(server), ...linked].map((source) => ({
     ...source,
-    binary: [server, ...candidates].find((control) => sourceOf(control).name === source.name),
+    // Debian renames the source of a Go library to include its major version.
+    binary:
+      builtFrom(source.name) ?? builtFrom(`${source.name}-v${Number.parseInt(source.version, 10)}`),
   }))
   const root = archive.extract(sources.flatMap(({ binary }) => binary?.Package ?? []))
   copyFile(join(root, 'usr/bin/etcd'), join(to, 'etcd'))

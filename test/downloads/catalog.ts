@@ -9,8 +9,8 @@ import type { Release } from '../compat/releases.ts'
 import type { Series } from './kernel.ts'
 import type { packageSets } from './packages.ts'
 
-/** Debian 12, 13, 14 and unstable. The packages bundle the etcd of Debian 14. Only the long run follows unstable. */
-export type Suite = 'bookworm' | 'trixie' | 'forky' | 'sid'
+/** Debian 12, 13 and unstable. Only the long run follows unstable. */
+export type Suite = 'bookworm' | 'trixie' | 'sid'
 
 /** Roots whose packages are only unpacked. */
 export const unpackedRoots = {
@@ -84,6 +84,7 @@ export type Cached =
   | keyof typeof condaPackages
   | `${RootKind}-${Suite}`
   | 'podman-experimental'
+  | 'bundled-etcd'
   | 'arm64-bookworm'
   | `linux-${Series}`
   | `plugin-${Release}`

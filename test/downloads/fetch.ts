@@ -9,6 +9,7 @@ import { fileURLToPath } from 'node:url'
 import { buildPlugin } from '../../packaging/build.ts'
 import { run, runAsProgram } from '../../packaging/command.ts'
 import { PackagingError } from '../../packaging/error.ts'
+import { downloadEtcd } from '../../packaging/etcd.ts'
 import { cache, project } from '../../packaging/project.ts'
 import { nativeTarget } from '../../packaging/target.ts'
 import { fitPlugin, testPluginFolder } from '../lab/built-plugin.ts'
@@ -72,6 +73,7 @@ function fetchIntoCache(name: Cached): void {
   const [kind = '', version = ''] = name.split('-')
   if (kind === 'linux') fetchKernel(partial, version as Series)
   else if (kind === 'arm64') fetchArm64Root(partial, version, packagesOf(name))
+  else if (name === 'bundled-etcd') downloadEtcd(partial, nativeTarget())
   else if (kind === 'conda') installConda(partial, packagesOf(name))
   else if (kind === 'plugin') buildReleasedPlugin(partial, version)
   else if (kind in installedRoots) installRoot(partial, version, packagesOf(name))

@@ -28,9 +28,9 @@ export interface VoterOptions {
   readonly etcd?: string
 }
 
-/** Returns the etcd of the Debian release from which the packages take theirs. */
+/** Returns the etcd that the packages bundle. */
 export function bundledEtcd(): string {
-  return `${downloaded('etcd-forky')}/usr/bin/etcd`
+  return `${downloaded('bundled-etcd')}/etcd`
 }
 
 /** Starts hosts named h1, h2 and so on, which form a cluster and end with the test. */

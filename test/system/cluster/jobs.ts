@@ -75,11 +75,11 @@ export const jobs: readonly Job[] = [
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
   },
   { files: ['system/cluster/one-voter'], shards: ['faults'] },
-  { files: ['system/cluster/three-voters'], shards: ['faults'], needs: ['etcd-forky'] },
+  { files: ['system/cluster/three-voters'], shards: ['faults'], needs: ['bundled-etcd'] },
   {
     files: ['system/cluster/etcd-versions'],
     shards: ['versions'],
-    needs: ['plugin-ff1e547d', 'etcd-forky'],
+    needs: ['plugin-ff1e547d', 'bundled-etcd'],
   },
   {
     files: ['system/cluster/etcd-plugin'],
