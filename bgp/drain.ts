@@ -148,17 +148,17 @@ export class Drains {
     const stages = new Map<string, DrainStage>()
     for (const { id, peer } of requests) {
       const first = isEstablished(peer) ? 'draining' : 'closed'
-      const one: DrainProgress = this.#progress.get(id) ?? {
+      const current: DrainProgress = this.#progress.get(id) ?? {
         peer,
         seenMs: nowMs,
         stage: first,
         appliedMs: undefined,
       }
-      this.#progress.set(id, one)
-      if (one.stage === 'draining' && nowMs - (one.appliedMs ?? nowMs) >= limits.drainingMs)
-        Object.assign(one, { stage: 'closed', appliedMs: undefined })
-      if (nowMs - one.seenMs < limits.requestMs && stages.get(peer) !== 'closed')
-        stages.set(peer, one.stage)
+      this.#progress.set(id, current)
+      if (current.stage === 'draining' && nowMs - (current.appliedMs ?? nowMs) >= limits.drainingMs)
+        Object.assign(current, { stage: 'closed', appliedMs: undefined })
+      if (nowMs - current.seenMs < limits.requestMs && stages.get(peer) !== 'closed')
+        stages.set(peer, current.stage)
     }
     const hasChanged = String([...stages]) !== String([...this.#stages])
     this.#stages = stages

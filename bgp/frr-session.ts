@@ -9,18 +9,18 @@ export function readSessions(neighbors: string, bfd: string): readonly BgpSessio
     list(parse(bfd)).map((peer) => [String(peer.peer), String(peer.status ?? 'unknown')]),
   )
   return Object.entries(object(parse(neighbors))).map(([peer, value]) => {
-    const one = object(value)
-    const families = Object.values(object(one.addressFamilyInfo)).map(object)
+    const fields = object(value)
+    const families = Object.values(object(fields.addressFamilyInfo)).map(object)
     const sum = (counter: string) =>
       families.reduce((all, family) => all + number(family[counter]), 0)
-    const reasons = [one.lastResetDueTo, one.lastNotificationReason].filter(
+    const reasons = [fields.lastResetDueTo, fields.lastNotificationReason].filter(
       (text) => typeof text === 'string',
     )
     return {
       peer,
-      asn: number(one.remoteAs),
-      state: String(one.bgpState ?? 'Unknown'),
-      forMs: number(one.bgpTimerUpMsec ?? one.lastResetTimerMsecs),
+      asn: number(fields.remoteAs),
+      state: String(fields.bgpState ?? 'Unknown'),
+      forMs: number(fields.bgpTimerUpMsec ?? fields.lastResetTimerMsecs),
       received: sum('acceptedPrefixCounter'),
       advertised: sum('sentPrefixCounter'),
       bfd: bfdStates.get(peer),

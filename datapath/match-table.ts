@@ -50,11 +50,11 @@ export class FlowMasks {
       last.uses++
       return last
     }
-    const one = this.find(mask) ?? this.#add(mask)
-    one.uses++
-    this.#last = one
+    const entryMask = this.find(mask) ?? this.#add(mask)
+    entryMask.uses++
+    this.#last = entryMask
     this.#lastGiven = mask
-    return one
+    return entryMask
   }
 
   /** Removes a reference, and removes the mask if none remains. */
@@ -70,9 +70,9 @@ export class FlowMasks {
     for (let at = 0; at < keyWords; at++) if (mask[at] !== 0) words.push(at)
     const number = this.#freeNumbers.pop() ?? this.#nextNumber++
     const bits = words.map((at) => (mask[at] ?? 0) | 0)
-    const one = { mask: mask.slice(), words, bits, number, uses: 0 }
-    this.#masks.push(one)
-    return one
+    const entryMask = { mask: mask.slice(), words, bits, number, uses: 0 }
+    this.#masks.push(entryMask)
+    return entryMask
   }
 }
 
@@ -109,18 +109,18 @@ export class MatchTable {
 
   /** Returns the flow with this key and mask. If there is none, adds it under the unused `id`. */
   findOrAdd({ key, mask }: FlowMatch, id: FlowId): FlowId {
-    const one = this.masks.take(mask)
+    const entryMask = this.masks.take(mask)
     this.#makeRoom(id)
-    const hash = this.#write(id, one, key)
-    const slot = this.#probe(one, key, hash)
+    const hash = this.#write(id, entryMask, key)
+    const slot = this.#probe(entryMask, key, hash)
     const found = (this.#slots[slot] ?? 0) - 1
     if (found >= 0) {
-      one.uses--
+      entryMask.uses--
       return found
     }
     this.#slots[slot] = id + 1
     this.#hashes[id] = hash
-    this.#masksOf[id] = one
+    this.#masksOf[id] = entryMask
     this.#size++
     return id
   }

@@ -47,9 +47,9 @@ export class OnDemand<Component> {
     scope: Scope,
     settings: OnDemandSettings<Component>,
   ): Promise<OnDemand<Component>> {
-    const one = new OnDemand(scope, settings)
-    if (settings.isNeeded) await one.get()
-    return one
+    const component = new OnDemand(scope, settings)
+    if (settings.isNeeded) await component.get()
+    return component
   }
 
   /** Undefined until it has started. */

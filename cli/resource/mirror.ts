@@ -66,8 +66,8 @@ async function change(
 function conditionOf(values: Values): unknown {
   let item: Record<string, unknown> = {}
   for (const [attribute, value] of values) {
-    const one = matchFields.find(({ name }) => name === attribute)
-    item = merge(item, one?.write?.(value, undefined) ?? {})
+    const matchField = matchFields.find(({ name }) => name === attribute)
+    item = merge(item, matchField?.write?.(value, undefined) ?? {})
   }
   if (item.condition === undefined) throw new CliError('SYNTAX', 'Missing arguments: a condition')
   return cleared(item.condition)

@@ -192,9 +192,9 @@ function decodePeer(attributes: readonly Attribute[]): PeerState {
   return {
     publicKey: Buffer.from(field(peerAttr.publicKey)).toString('base64'),
     allowed: decodeAttributes(field(peerAttr.allowed)).map(({ payload }) => {
-      const one = decodeAttributes(payload)
-      const length = numberOf(findAttribute(one, allowedAttr.length))
-      return `${addressText(findAttribute(one, allowedAttr.address))}/${length}`
+      const peerFields = decodeAttributes(payload)
+      const length = numberOf(findAttribute(peerFields, allowedAttr.length))
+      return `${addressText(findAttribute(peerFields, allowedAttr.address))}/${length}`
     }),
     endpoint: decodeEndpoint(field(peerAttr.endpoint)),
     keepaliveS: numberOf(field(peerAttr.keepalive)),

@@ -60,11 +60,11 @@ export class Shapes {
       this.#kept.find((shape) => equalKeys(shape.mask, match.mask))?.mask ?? match.mask.slice()
     const layers = plainLayers(match.key, mask)
     const maskWords = isTunneled(key) || isRecirculatedKey(key) ? undefined : this.#write(match)
-    const one: Kept = { requested, kind, mask, maskWords, layers }
+    const added: Kept = { requested, kind, mask, maskWords, layers }
     if (this.#kept.length >= limits.shapes) this.#kept.length = 0
-    this.#kept.push(one)
-    this.#last = one
-    return one
+    this.#kept.push(added)
+    this.#last = added
+    return added
   }
 
   /** @throws DatapathError as `writeKey` does */

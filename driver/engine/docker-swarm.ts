@@ -102,8 +102,8 @@ export async function isGone(
   kind: 'service' | 'task',
   id: string,
 ): Promise<boolean> {
-  const one = kind === 'service' ? docker.getService(id) : docker.getTask(id)
-  return (await unlessGone(one.inspect())) === undefined
+  const object = kind === 'service' ? docker.getService(id) : docker.getTask(id)
+  return (await unlessGone(object.inspect())) === undefined
 }
 
 /** Returns a function that reads the services if this node is a manager. Docker forwards the requests to the leader. */

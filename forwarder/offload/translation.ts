@@ -30,7 +30,7 @@ export function translationsOf(
   const origin = endsOfKey(entry.forward)
   const reply = endsOfKey(entry.backward)
   if (origin === undefined || reply === undefined) return []
-  const one = (
+  const inZone = (
     which: CtZone,
     from: ConnectionTuple,
     translated: ConnectionTuple,
@@ -43,11 +43,11 @@ export function translationsOf(
   const afterNat = reverseTuple(reply)
   switch ((entry.zone >>> 8) & 7) {
     case keyKinds.snat:
-      return [one(isOwn(port, entry, afterNat.src) ? 'out' : 'hairpin', origin, afterNat)]
+      return [inZone(isOwn(port, entry, afterNat.src) ? 'out' : 'hairpin', origin, afterNat)]
     case keyKinds.dnat:
-      return [one('in', origin, afterNat)]
+      return [inZone('in', origin, afterNat)]
     case keyKinds.track:
-      return isNeighbor(port, entry, origin.src) ? [one('in', origin, origin)] : []
+      return isNeighbor(port, entry, origin.src) ? [inZone('in', origin, origin)] : []
     default:
       return []
   }

@@ -28,9 +28,9 @@ function isFirstOf(list: readonly Action[], actions: readonly Action[], count: n
   if (list.length !== count) return false
   // The comparison runs backwards, because the last actions are the most likely to differ.
   for (let at = count - 1; at >= 0; at--) {
-    const one = list[at]
+    const listed = list[at]
     const other = actions[at]
-    if (one !== other && !isSame(one, other)) return false
+    if (listed !== other && !isSame(listed, other)) return false
   }
   return true
 }

@@ -127,8 +127,8 @@ export class ConnectionMap implements Connections {
         const { expiresMs, flags } = readValue(values.view, at)
         const key = keys.words.slice(index * words + 1, (index + 1) * words)
         if (expiresMs < nowMs || (isDirected(key) && (flags & isOrigin) === 0)) continue
-        const one = readConnection(zone, key, values.view, at, nowMs)
-        if (!flushed.has(zone) && !flushed.has(one.owner ?? zone)) yield one
+        const tracked = readConnection(zone, key, values.view, at, nowMs)
+        if (!flushed.has(zone) && !flushed.has(tracked.owner ?? zone)) yield tracked
       }
   }
 

@@ -89,9 +89,9 @@ export class Zones {
   }
 
   #touch(zone: number): Zone {
-    const one = this.#byZone.get(zone) ?? this.#add(zone)
-    one.isTouched = true
-    return one
+    const mapped = this.#byZone.get(zone) ?? this.#add(zone)
+    mapped.isTouched = true
+    return mapped
   }
 
   #add(zone: number): Zone {
@@ -106,10 +106,10 @@ export class Zones {
   }
 
   #enter(zone: number, number: number): Zone {
-    const one = { zone, number, holders: 0, isTouched: true }
-    this.#byZone.set(zone, one)
-    this.#byNumber.set(number, one)
-    return one
+    const mapped = { zone, number, holders: 0, isTouched: true }
+    this.#byZone.set(zone, mapped)
+    this.#byNumber.set(number, mapped)
+    return mapped
   }
 }
 
