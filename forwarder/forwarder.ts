@@ -11,7 +11,6 @@ import type { Datapath, InstalledFlow, Upcall } from '../datapath/datapath.ts'
 import { MalformedError } from '../packet/bytes.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 import { formatProblem } from '../problems/index.ts'
-import { violatedInvariants } from '../runtime/invariant.ts'
 import type { ResolvedAddress } from '../simulator/compile/port-policy.ts'
 import type { RecordedTrace } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
@@ -575,7 +574,6 @@ export class Forwarder {
         ...this.preparation.problems(this.#now()),
         ...this.traffic.problems,
         ...this.#balancing.problems,
-        ...violatedInvariants(),
         ...this.#lost.problems(counters, this.topology, this.#now()),
         ...(connectionProblem ? [connectionProblem] : []),
       ],

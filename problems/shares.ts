@@ -61,25 +61,25 @@ function listOf({ ports }: Ports): string {
 
 /** The catalog of exceeded shares. */
 export const shareProblems = {
-  'flows-unprepared': (affected: Ports & { bound: Bound }) =>
-    `some connections of ${listOf(affected)} would fail while the agent is stopped, because ` +
-    bounds[affected.bound].join('; '),
-  'flow-limit': (affected: Ports & { limit: number }) =>
-    `the flow table has reached its ${affected.limit} entries, so idle flows of ${listOf(affected)} are evicted; find the ` +
+  'flows-unprepared': (p: Ports & { bound: Bound }) =>
+    `some connections of ${listOf(p)} would fail while the agent is stopped, because ` +
+    bounds[p.bound].join('; '),
+  'flow-limit': (p: Ports & { limit: number }) =>
+    `the flow table has reached its ${p.limit} entries, so idle flows of ${listOf(p)} are evicted; find the ` +
     'scan with midonet flows and stop it, or raise MIDONET_FLOW_LIMIT',
-  'mask-limit': (affected: Ports) =>
-    `${listOf(affected)} cannot get more flow masks, so more packets need the agent; look for a scan with ` +
+  'mask-limit': (p: Ports) =>
+    `${listOf(p)} cannot get more flow masks, so more packets need the agent; look for a scan with ` +
     'midonet flows --denied, or use fewer different prefix lengths in the rules and routes',
-  'foreign-filter': (affected: Ports) =>
-    `another program's tc filter or eBPF program gets the packets of ${listOf(affected)} first, so they can bypass all ` +
+  'foreign-filter': (p: Ports) =>
+    `another program's tc filter or eBPF program gets the packets of ${listOf(p)} first, so they can bypass all ` +
     'policies; find it with bpftool net and tc filter show, and make that program skip the interfaces mn*',
-  'sensor-limit': (affected: Ports) =>
-    `midonet flows omits some connections of ${listOf(affected)}, which went to too many different addresses and ports; ` +
+  'sensor-limit': (p: Ports) =>
+    `midonet flows omits some connections of ${listOf(p)}, which went to too many different addresses and ports; ` +
     'find the scan with midonet flows and stop it',
-  'proxy-limit': (affected: Ports) =>
-    `the proxy for IPv6 clients of ${listOf(affected)} is full, so the client with the most connections loses some; ` +
+  'proxy-limit': (p: Ports) =>
+    `the proxy for IPv6 clients of ${listOf(p)} is full, so the client with the most connections loses some; ` +
     'give the network IPv6 with --ipv6, which needs no proxy for other machines',
-  'dns-limit': (affected: Ports) =>
-    `the DNS proxy drops queries of ${listOf(affected)}, which sent too many at once; stop the flood, or cache the ` +
+  'dns-limit': (p: Ports) =>
+    `the DNS proxy drops queries of ${listOf(p)}, which sent too many at once; stop the flood, or cache the ` +
     'answers in the container',
 } satisfies Catalog

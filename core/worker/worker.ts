@@ -26,6 +26,7 @@ import type { ForwarderStatus, TraceRequestStatus } from '../../forwarder/status
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
 import { TextError } from '../../packet/text-value.ts'
 import { collectGarbage } from '../../runtime/garbage.ts'
+import { violatedInvariants } from '../../runtime/invariant.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
@@ -133,8 +134,9 @@ function createMethods(
       const status = forwarder.status()
       files.state.retry(performance.now())
       const reason = files.state.failure ?? files.verified.failure
-      if (reason === undefined) return status
-      return { ...status, problems: [...status.problems, { code: 'flow-state-unsaved', reason }] }
+      const problems = [...status.problems, ...violatedInvariants()]
+      if (reason !== undefined) problems.push({ code: 'flow-state-unsaved', reason })
+      return { ...status, problems }
     },
     traffic: (ports?: readonly string[]) => reports.read(ports),
     openResolved: (addresses: readonly ResolvedAddress[]) => forwarder.setResolved(addresses, true),

@@ -281,7 +281,7 @@ interface Search {
   taken?: Side
 }
 
-/** A client may use one source port for two rules with one target. As in netfilter, the later connection gets another. */
+/** A client may use one source port for two rules with one target. As in netfilter, the later one gets another. */
 function searchSourcePort(sim: Simulation, { taken, hash }: Search): Side | undefined {
   if (taken === undefined || !hasPorts(sim.context.protocol)) return undefined
   const [first, count] =

@@ -8,6 +8,7 @@ import { formatIp, parseIp } from '../../../packet/address.ts'
 import type { Scope } from '../../../runtime/scope.ts'
 import { requireBlock } from '../../../topology/cidr.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
+import type { Change } from '../../../topology/store/store.ts'
 import { cachedByIdentity } from '../../../values/cache.ts'
 import { errorMessage } from '../../../values/error.ts'
 import { contains } from '../../../values/lookup.ts'
@@ -69,12 +70,7 @@ export async function openForwarder(
     name: 'dns-forwarder-lists',
     source: store,
     handle: ({ changes }) => {
-      const isListed = (change: (typeof changes)[number]) =>
-        change.kind === 'endpoint' &&
-        [change.before, change.value].some(
-          (it) => it?.host === hostId && it.policy?.egress !== undefined,
-        )
-      if (changes.some(isListed)) resync()
+      if (changes.some((change) => concernsEgressList(change, hostId))) resync()
     },
     resync,
   })
@@ -120,4 +116,13 @@ function identifier({ links, gateway }: ForwarderCore): (source: string) => stri
     }
     return undefined
   }
+}
+
+function concernsEgressList({ kind, before, value }: Change, host: string): boolean {
+  return (
+    kind === 'endpoint' &&
+    [before, value].some(
+      (endpoint) => endpoint?.host === host && endpoint.policy?.egress !== undefined,
+    )
+  )
 }
