@@ -23,6 +23,7 @@ import { placementKinds } from '../offload/placement.ts'
 import { isSameEnds } from '../offload/translation.ts'
 import { findKey } from '../sync/merge.ts'
 import { keyKindOf } from '../sync/record.ts'
+import { findDirectServices } from './direct-services.ts'
 import { type Half, halvesOf, joinHalves, locate } from './halves.ts'
 import { BalancerPlacement, hasDistantMembers } from './placement.ts'
 import { PoolWriter } from './pool-writer.ts'
@@ -96,12 +97,28 @@ export class Balancing {
   follow(changes: readonly Change[]): void {
     if (!changes.some(({ kind }) => relevantKinds.has(kind))) return
     const { topology } = this.#dependencies
-    const { routers } = topology.balancers
     this.#placement.follow(changes)
+    this.#keepDirectServices([...topology.balancers.reduced])
     const rebound = changes.flatMap(
       ({ kind, id }) => (kind === 'binding' && topology.ports.get(id)) || [],
     )
-    const moved = new Set(rebound.filter(canMove))
+    this.#placeAll(new Set(rebound.filter(canMove)))
+  }
+
+  #keepDirectServices(routers: readonly VirtualRouter[]): void {
+    const { datapath, topology, invalidate } = this.#dependencies
+    const { balancers } = topology
+    balancers.reduced.clear()
+    const existing = routers.filter((router) => topology.routers.get(router.id) === router)
+    if (existing.length === 0) return
+    const tags: Tag[] = []
+    for (const [router, services] of findDirectServices(existing, topology, datapath.connections))
+      balancers.keepServices(router, services, tags)
+    invalidate(tags)
+  }
+
+  #placeAll(moved: ReadonlySet<VirtualPort> = new Set()): void {
+    const { routers } = this.#dependencies.topology.balancers
     for (const router of new Set([...this.#causes.keys(), ...routers])) {
       const cause = this.#pools ? this.#placement.causeOf(router) : ({ code: 'datapath' } as const)
       if (routers.has(router)) this.#causes.set(router, cause)
@@ -114,6 +131,8 @@ export class Balancing {
 
   /** Takes over the connections of the previous agent, which has missed the changes since its end. */
   inherit(): void {
+    this.#keepDirectServices([...this.#dependencies.topology.routers.values()])
+    this.#placeAll()
     this.#isSettled = true
     for (const router of this.#causes.keys()) {
       if (!this.#hadPools) this.#upgrade(router)
@@ -156,6 +175,12 @@ export class Balancing {
     this.#nextSweepMs = nowMs + limits.sweepMs
     if (datapath.pools?.isFull || [...topology.balancers.vips()].some(({ isSticky }) => isSticky))
       datapath.pools?.sweep(balancerLimits.clientIdleMs)
+    const keeping = [...topology.balancers.routers].filter((router) =>
+      balancersOf(router).some(({ former }) => former.length > 0),
+    )
+    if (keeping.length === 0) return
+    this.#keepDirectServices(keeping)
+    this.#placeAll()
   }
 
   #place(router: VirtualRouter, isInDatapath: boolean): void {

@@ -13,7 +13,7 @@ import {
 import { connectionFlags } from '../../packet/connection-life.ts'
 import { directOrigin } from '../../packet/ct.ts'
 import { isSameAddress } from '../../packet/translate.ts'
-import { needsHairpin } from '../../simulator/balancer/member-host.ts'
+import { needsHairpin } from '../../simulator/balancer/hairpin.ts'
 import { hasAddress, hasAddress6 } from '../../simulator/device/address.ts'
 import { anyPort } from '../../simulator/device/balancer.ts'
 import type {
@@ -24,20 +24,15 @@ import type {
 import { originOfHost, ownOrigin } from '../../simulator/device/origins.ts'
 import { keyKinds, type StateEntry } from '../../simulator/state/entry.ts'
 import { ctZoneOf } from '../../simulator/state/zones.ts'
-import type { AnyAddress } from '../../simulator/table/tag.ts'
 import { connectionOf, endsOfKey, entryOf, originOf } from '../offload/convert.ts'
 import { isSameEnds } from '../offload/translation.ts'
-import { linkTo, workloadAt } from './location.ts'
+import { addressOfWords, linkTo, workloadAt } from './location.ts'
 
 /** A half with the ports of its ends. The client is undefined if it has entered through an uplink. */
 export interface Half {
   readonly connection: TrackedConnection
   readonly client: VirtualBridgePort | undefined
   readonly member: VirtualBridgePort | undefined
-}
-
-function addressOf([a = 0, b = 0, c = 0, d = 0]: Uint32Array, isIpv6: boolean): AnyAddress {
-  return isIpv6 ? [a, b, c, d] : a
 }
 
 /** Returns the halves of an entry that belong on this host. */
@@ -57,7 +52,7 @@ export function halvesOf(
     translated,
   })
   const portOf = (address: Uint32Array) =>
-    workloadAt(router, addressOf(address, entry.book !== undefined))
+    workloadAt(router, addressOfWords(address, entry.book !== undefined))
   const arrived = reverseTuple(reply)
   const hasMember = portOf(arrived.dst)?.remote === undefined
   if (isSameAddress(request.dst, arrived.dst))
@@ -80,8 +75,8 @@ export function halvesOf(
 export function locate(connection: TrackedConnection, router: VirtualRouter): Half {
   const isIpv6 = isIpv6Connection(connection.key)
   const request = originOf(connection)
-  const client = workloadAt(router, addressOf(request.src, isIpv6))
-  const member = workloadAt(router, addressOf((connection.translated ?? request).dst, isIpv6))
+  const client = workloadAt(router, addressOfWords(request.src, isIpv6))
+  const member = workloadAt(router, addressOfWords((connection.translated ?? request).dst, isIpv6))
   return { connection, client, member }
 }
 
@@ -125,9 +120,9 @@ export function* joinHalves(
 function isHairpin({ connection, member }: Half, router: VirtualRouter): boolean {
   const isIpv6 = isIpv6Connection(connection.key)
   const { src, dst } = connection.translated ?? originOf(connection)
-  const client = addressOf(src, isIpv6)
+  const client = addressOfWords(src, isIpv6)
   const ingress = linkTo(router, client)
-  const egress = linkTo(router, addressOf(dst, isIpv6))
+  const egress = linkTo(router, addressOfWords(dst, isIpv6))
   if (ingress === undefined || egress === undefined) return false
   // The host sends from the gateway address, but through its uplink.
   const isHost =

@@ -14,6 +14,14 @@ export function addressIn({ ipv6 }: VirtualBalancer, number: number): AnyAddress
   return ipv6?.book.wordsOf(number) ?? number >>> 0
 }
 
+/** Returns the address of a connection's tuple. */
+export function addressOfWords(
+  [a = 0, b = 0, c = 0, d = 0]: Uint32Array,
+  isIpv6: boolean,
+): AnyAddress {
+  return isIpv6 ? [a, b, c, d] : a
+}
+
 /** Returns the router's port to the bridge whose subnets contain an address. */
 export function linkTo(
   { ports }: VirtualRouter,

@@ -32,7 +32,7 @@ export class BalancerPlacement {
   /** Returns undefined if the datapath can balance. */
   causeOf(router: VirtualRouter): FlowStateCause | undefined {
     const isNested = balancersOf(router).some((balancer) =>
-      balancer.vips.some(({ address }) => balancer.serves(address)),
+      balancer.members.some(({ address }) => balancer.listens(address)),
     )
     if (isNested) return { code: 'nested' }
     if (this.#topology.natShares.isAlone) return undefined
@@ -72,6 +72,6 @@ function isPlain({ inbound, outbound }: Filtered): boolean {
 /** Returns whether a member is not on one of the router's bridges. */
 export function hasDistantMembers(router: VirtualRouter): boolean {
   return balancersOf(router).some((balancer) =>
-    balancer.serving.addresses.some((member) => !linkTo(router, addressIn(balancer, member))),
+    balancer.members.some(({ address }) => !linkTo(router, addressIn(balancer, address))),
   )
 }

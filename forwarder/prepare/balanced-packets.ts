@@ -10,7 +10,7 @@ import { ipDstWord, ipSrcWord, writeTpDst } from '../../packet/key-fields.ts'
 import { tunnelSourceOf } from '../../packet/tunnel-source.ts'
 import { balancersOf } from '../../simulator/balancer/addresses.ts'
 import { entryWaypoint, returnMac } from '../../simulator/balancer/balancer-ct.ts'
-import { needsHairpin } from '../../simulator/balancer/member-host.ts'
+import { needsHairpin } from '../../simulator/balancer/hairpin.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { anyPort, type VirtualBalancer, type VirtualVip } from '../../simulator/device/balancer.ts'
 import type {

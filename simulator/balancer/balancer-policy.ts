@@ -1,5 +1,5 @@
 /**
- * Ingress lists behind a load balancer. Hairpin SNAT hides a client on the member's own network, so the router
+ * Ingress lists behind a load balancer. Hairpin SNAT hides a client on one of the member's networks, so the router
  * evaluates the member's list before it translates the source:
  *
  *   client ─▶ VIP ─▶ member chosen ▸ member's ingress list ▸ SNAT ▸ source MAC `admittedMac` ─▶ member's port
@@ -7,22 +7,13 @@
  * The MAC address carries the decision to the member's port, where the list accepts it.
  */
 import { macHigh, macLow, parseMac } from '../../packet/address.ts'
-import { addressAt } from '../../packet/address6.ts'
-import { etherTypeIpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
+import { protoTcp, protoUdp } from '../../packet/extract.ts'
 import { fragLater } from '../../packet/flow-key.ts'
-import {
-  etherType,
-  ethSrcHighWord,
-  ethSrcLow,
-  ipDst,
-  ipDstWord,
-  ipFrag,
-  ipProto,
-} from '../../packet/key-fields.ts'
+import { ethSrcHighWord, ethSrcLow, ipFrag, ipProto } from '../../packet/key-fields.ts'
 import { admittedMac, isIngressChain } from '../../topology/policy/ids.ts'
 import { runChain } from '../chain/chain.ts'
 import type { NextHop, VirtualChain, VirtualRouterPort } from '../device/device.ts'
-import { ownerOfAddress } from '../port/owner.ts'
+import { ownerOfDestination } from '../port/owner.ts'
 import { seeOpening } from '../port/tracked.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
@@ -37,10 +28,7 @@ export function findIngressList(
   port: VirtualRouterPort,
 ): VirtualChain | undefined {
   if (port.peer?.kind !== 'bridge') return undefined
-  const isIpv6 = etherType(sim.work) === etherTypeIpv6
-  sim.seeIpDst(isIpv6 ? 128 : 32)
-  const address = isIpv6 ? addressAt(sim.work, ipDstWord) : ipDst(sim.work)
-  const member = ownerOfAddress(sim, port.peer.bridge, address)
+  const member = ownerOfDestination(sim, port.peer.bridge)
   if (member === undefined) return undefined
   sim.tag(member.tag)
   if (member.outbound === undefined || !isIngressChain(member.outbound.id)) return undefined

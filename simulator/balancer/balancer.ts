@@ -9,7 +9,7 @@
  * another member is selected, which resets a TCP connection. A connection that has lost its state is also
  * assigned again, and the hash selects its previous member.
  *
- * The source is translated in two cases. If the packet leaves through its ingress port, the reply would
+ * The source is translated in two cases. If the member is on the client's network, the reply would
  * bypass the router, so the source becomes the router's address. If a client uses one source port for two
  * VIPs with the same server, only the source port changes. direct.ts does the same for direct connections.
  */
@@ -233,12 +233,14 @@ export function returnPorts(todo: Balance | undefined): readonly string[] {
   return share === undefined ? nowhere : [share.ingress, share.egress]
 }
 
-/** Finishes balancing once the egress port is known. Returns false if the packet is dropped. */
+/**
+ * Finishes balancing once the egress port is known. A new connection gets the address of the port `hairpin` as its
+ * source. Returns false if the packet is dropped.
+ */
 export function leaveBalanced(
   sim: Simulation,
   todo: Balance,
-  ingress: VirtualRouterPort,
-  egress: VirtualRouterPort,
+  hairpin?: VirtualRouterPort,
 ): boolean {
   switch (todo.kind) {
     case 'back':
@@ -249,7 +251,7 @@ export function leaveBalanced(
       if (isSourceChanged(todo.entry)) restoreSource(sim, todo.entry, todo.found)
       return true
     case 'new': {
-      const entry = open(sim, todo, ingress, egress)
+      const entry = open(sim, todo, hairpin)
       if (entry === undefined) return false
       if (isSourceChanged(entry)) restoreSource(sim, entry, 'plain')
       return true
@@ -273,13 +275,12 @@ function restoreSource(sim: Simulation, { backward }: StateEntry, found: TupleKi
 function open(
   sim: Simulation,
   { member, stale }: Extract<Balance, { kind: 'new' }>,
-  ingress: VirtualRouterPort,
-  egress: VirtualRouterPort,
+  hairpin: VirtualRouterPort | undefined,
 ): StateEntry | undefined {
   const { context } = sim
   const { zone, protocol, src, dst, ports, isIpv6 } = context
   if (zone === undefined) return undefined
-  const own = ingress === egress ? routerAddressFor(egress, member, isIpv6) : undefined
+  const own = hairpin && routerAddressFor(hairpin, member, isIpv6)
   const source = own ?? src
   if (zone.state.isFull || (isIpv6 && [src, source, member.address].includes(noNumber))) {
     sim.tag(fullTag(0))

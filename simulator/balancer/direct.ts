@@ -18,6 +18,7 @@ import type { VirtualRouterPort } from '../device/device.ts'
 import { keyKinds, zoneOf } from '../state/entry.ts'
 import { servedTag } from '../state/served-ports.ts'
 import { swapPorts } from '../state/tuple.ts'
+import type { Zone } from '../state/zones.ts'
 import { mayOpen } from '../walk/closed-tuples.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIcmpError } from '../walk/walk.ts'
@@ -56,17 +57,11 @@ export function passDirect(
   if (ports.length === 0) return true
   sim.seeFragment()
   if (ipFrag(sim.work) !== fragNone || !isToPort(sim, ports)) return true
-  return passInFlowState(sim, address, ingress, egress)
+  return passInFlowState(sim, address, ingress.router.zone)
 }
 
-function passInFlowState(
-  sim: Simulation,
-  address: number,
-  ingress: VirtualRouterPort,
-  egress: VirtualRouterPort,
-): boolean {
+function passInFlowState(sim: Simulation, address: number, zone: Zone): boolean {
   const { context } = sim
-  const { zone } = ingress.router
   const member = { address, port: tpDst(sim.work) }
   const isIpv6 = etherType(sim.work) === etherTypeIpv6
   // Until the member has a balanced connection, one flow serves all direct ones.
@@ -79,10 +74,10 @@ function passInFlowState(
   const key = context.watch(sim, keyKinds.balance, src, dst, ports)
   if (key !== undefined) {
     context.use(sim, key, 'plain')
-    return leaveBalanced(sim, { kind: 'known', entry: key.entry, found: 'plain' }, ingress, egress)
+    return leaveBalanced(sim, { kind: 'known', entry: key.entry, found: 'plain' })
   }
   const holder = context.watch(sim, keyKinds.reverseBalance, dst, src, swapPorts(ports))
   const reservesPort = context.protocol === protoTcp && !zone.state.isFull
   if ((holder === undefined && !reservesPort) || !mayOpen(sim)) return true
-  return leaveBalanced(sim, { kind: 'new', member, stale: undefined }, ingress, egress)
+  return leaveBalanced(sim, { kind: 'new', member, stale: undefined })
 }

@@ -31,6 +31,7 @@ import { limits } from './balancer.ts'
 import { lookUp, lookUpAt, mayHaveMembers, returnMac, setMacs } from './balancer-ct.ts'
 import { admitsClient, admittedSource, findIngressList } from './balancer-policy.ts'
 import { isForServer, passDirect } from './direct.ts'
+import { needsHairpin } from './hairpin.ts'
 
 /** Finishes the load balancer's work on a routed packet. Returns false if the packet does not leave in this pass. */
 export function passToMember(
@@ -48,18 +49,6 @@ export function passToMember(
   if (memberPortOf(sim, egress)?.remote !== undefined || !isForServer(sim, balancer)) return true
   const step = frame.dstRewritten ? 'member:afterDnat' : 'member:plain'
   return commit(sim, egress, step, trackingOf(sim, egress, directOrigin))
-}
-
-/** Returns whether a member's replies to a client behind `ingress` would bypass the router. */
-export function needsHairpin(
-  ingress: VirtualRouterPort,
-  egress: VirtualRouterPort,
-  member: VirtualBridgePort | undefined,
-): boolean {
-  if (ingress === egress) return true
-  const siblings = member?.container?.siblings ?? []
-  if (siblings.length === 0 || ingress.peer?.kind !== 'bridge') return false
-  return ingress.peer.bridge.ports.some(({ id }) => siblings.includes(id))
 }
 
 function memberPortOf(sim: Simulation, { peer }: VirtualRouterPort): VirtualBridgePort | undefined {

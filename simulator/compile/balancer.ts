@@ -21,6 +21,7 @@ import type { Change } from '../../topology/store/store.ts'
 import { valueAt } from '../../values/lookup.ts'
 import {
   anyPort,
+  type Service,
   seedOf,
   VirtualBalancer,
   type VirtualMember,
@@ -41,8 +42,15 @@ const kinds: ReadonlySet<Kind> = new Set([
 
 const protocols = { tcp: protoTcp, udp: protoUdp } as const
 
+/** The destination of direct connections. */
+export interface DirectService extends Omit<Service, 'address'> {
+  readonly address: AnyAddress
+}
+
 /** The load balancers of all routers. */
 export class Balancers {
+  /** The routers that have lost a member's address or port. The forwarder empties it, and calls `keepServices`. */
+  readonly reduced = new Set<VirtualRouter>()
   readonly #balancers = new Map<string, LoadBalancer>()
   readonly #pools = new Map<string, BalancerPool>()
   readonly #members = new Map<string, PoolMember>()
@@ -51,6 +59,7 @@ export class Balancers {
   #monitored: readonly Monitored[] | undefined
   /** The routers that have an active load balancer. */
   readonly #routers = new Set<VirtualRouter>()
+  readonly #kept = new WeakMap<VirtualRouter, readonly DirectService[]>()
   readonly #book: AddressBook
 
   constructor(book: AddressBook) {
@@ -75,6 +84,13 @@ export class Balancers {
       this.#routers.delete(router)
       this.#replaceNumbers(router.balancer6, undefined)
     }
+  }
+
+  /** Sets the services that a router treats as members, even if they are in no pool. */
+  keepServices(router: VirtualRouter, services: readonly DirectService[], tags: Tag[]): void {
+    if (services.length + (this.#kept.get(router)?.length ?? 0) === 0) return
+    this.#kept.set(router, services)
+    this.#renew(router, tags)
   }
 
   get routers(): ReadonlySet<VirtualRouter> {
@@ -165,11 +181,17 @@ export class Balancers {
     const config = [...this.#balancers.values()].find((balancer) => balancer.router === router.id)
     for (const field of ['balancer', 'balancer6'] as const) {
       const before = router[field]
+      const isV6 = field === 'balancer6'
+      const vips = config?.adminUp === true ? this.#compileVips(config, isV6, before) : []
+      const kept = this.#keptOf(router, isV6)
       const after =
-        config?.adminUp === true ? this.#compile(config, field === 'balancer6', before) : undefined
+        vips.length + kept.length === 0
+          ? undefined
+          : new VirtualBalancer(vips, kept, isV6 ? this.#book : undefined)
       if (before === undefined && after === undefined) continue
       router[field] = after
-      if (field === 'balancer6') this.#replaceNumbers(before, after)
+      if (isV6) this.#replaceNumbers(before, after)
+      if (hasLostService(before, after)) this.reduced.add(router)
       if (shapeOf(before) !== shapeOf(after)) invalidateBalancer(router, tags)
       pushChanged(before, after, tags)
     }
@@ -185,26 +207,31 @@ export class Balancers {
     for (const number of numbersOf(before)) this.#book.release(number)
   }
 
-  #compile(
+  #keptOf(router: VirtualRouter, isV6: boolean): readonly Service[] {
+    return (this.#kept.get(router) ?? [])
+      .filter(({ address }) => (typeof address !== 'number') === isV6)
+      .map((service) => ({ ...service, address: numberOf(service.address, this.#book) }))
+  }
+
+  #compileVips(
     config: LoadBalancer,
     isV6: boolean,
     before: VirtualBalancer | undefined,
-  ): VirtualBalancer | undefined {
+  ): readonly VirtualVip[] {
     const own = [...this.#vips.values()].filter(
       (vip) => vip.loadBalancer === config.id && vip.adminUp && isIpv6(vip.address) === isV6,
     )
-    if (own.length === 0) return undefined
+    if (own.length === 0) return []
     const members = new Map(own.map(({ pool }): [string, VirtualMember[]] => [pool, []]))
     for (const member of this.#members.values()) {
       const pool = this.#pools.get(member.pool)
       if (pool !== undefined && isIpv6(member.address) === isV6)
         members.get(member.pool)?.push(compileMember(member, pool, this.#book))
     }
-    const vips = own.map((vip) => {
+    return own.map((vip) => {
       const old = before?.vips.find(({ id }) => id === vip.id)
       return new VirtualVip(settingsOf(vip, members.get(vip.pool) ?? [], this.#book), old)
     })
-    return new VirtualBalancer(vips, isV6 ? this.#book : undefined)
   }
 }
 
@@ -218,13 +245,12 @@ function addressOf({ address }: Vip | PoolMember): AnyAddress {
   return parseIp(address) ?? wordsOf6(parseIpv6(address) ?? 0n)
 }
 
-function numberOf(object: Vip | PoolMember, book: AddressBook): number {
-  const address = addressOf(object)
+function numberOf(address: AnyAddress, book: AddressBook): number {
   return typeof address === 'number' ? address : book.numberOf(...address)
 }
 
 function settingsOf(vip: Vip, members: readonly VirtualMember[], book: AddressBook) {
-  const address = numberOf(vip, book)
+  const address = numberOf(addressOf(vip), book)
   return {
     id: vip.id,
     name: vip.name ?? vip.id,
@@ -246,7 +272,7 @@ function compileMember(member: PoolMember, pool: BalancerPool, book: AddressBook
   return {
     id: member.id,
     tag: serverTag(member.id),
-    address: numberOf(member, book),
+    address: numberOf(addressOf(member), book),
     addressText: member.address,
     port: member.port,
     share: isWell && isUp ? member.weight : 0,
@@ -263,7 +289,16 @@ function shapeOf(balancer: VirtualBalancer | undefined): string {
     const servers = members.map((member) => [member.id, member.address, member.port])
     return [id, address, port, protocol, isSticky, vip.poolTag, servers]
   })
-  return JSON.stringify(vips ?? null)
+  return JSON.stringify([vips, balancer?.former])
+}
+
+function hasLostService(
+  before: VirtualBalancer | undefined,
+  after: VirtualBalancer | undefined,
+): boolean {
+  return (before?.vips ?? []).some(({ protocol, members }) =>
+    members.some(({ address, port }) => after?.isServer(protocol, address, port) !== true),
+  )
 }
 
 /** Pushes the tags for members whose state or share has changed. */

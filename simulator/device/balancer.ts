@@ -196,10 +196,17 @@ export class VirtualVip {
   }
 }
 
+/** A server with its protocol. */
+export interface Service extends Server {
+  readonly protocol: number
+}
+
 /** The VIPs of one router and address family, indexed for lookup. */
 export class VirtualBalancer {
   readonly vips: readonly VirtualVip[]
-  /** The VIP addresses and the member addresses. */
+  /** The services that have left their pools, and whose direct connections still need a translation (direct.ts). */
+  readonly former: readonly Service[]
+  /** The VIP addresses, and the addresses of current and former members. */
   readonly listening: Distinguisher
   readonly serving: Distinguisher
   /** The same for IPv6. Undefined in an IPv4 balancer. */
@@ -216,26 +223,36 @@ export class VirtualBalancer {
   /** The members' protocols and ports by address. */
   readonly #servers = new Map<number, Set<number>>()
 
-  /** `book` is given for IPv6. */
-  constructor(vips: readonly VirtualVip[], book?: AddressBook) {
+  /** `needed` services stay if no VIP has them. `book` is given for IPv6. */
+  constructor(vips: readonly VirtualVip[], needed: readonly Service[], book?: AddressBook) {
     this.vips = vips
-    this.hasFixedPorts = vips.some((vip) => vip.hasFixedPorts)
-    const members = vips.flatMap((vip) => vip.members)
-    this.listening = new Distinguisher(vips.map(({ address }) => address))
-    this.serving = new Distinguisher(members.map(({ address }) => address))
+    for (const vip of vips) {
+      this.#vips.set(vip.address, [...this.vipsAt(vip.address), vip])
+      for (const member of vip.members) this.#addServer(vip.protocol, member)
+    }
+    this.former = needed.filter(
+      ({ protocol, address, port }) => !this.isServer(protocol, address, port),
+    )
+    for (const service of this.former) this.#addServer(service.protocol, service)
+    this.hasFixedPorts =
+      vips.some((vip) => vip.hasFixedPorts) || this.former.some(({ port }) => port !== anyPort)
+    this.listening = new Distinguisher(this.#vips.keys())
+    this.serving = new Distinguisher(this.#servers.keys())
     const wordsOf = ({ addresses }: Distinguisher) =>
       new Distinguisher6(
         addresses.map((number) => book?.wordsOf(number)).filter((words) => words !== undefined),
       )
     this.ipv6 = book && { book, listening: wordsOf(this.listening), serving: wordsOf(this.serving) }
-    for (const vip of vips) {
-      const others = this.#vips.get(vip.address) ?? []
-      this.#vips.set(vip.address, [...others, vip])
-      for (const { address, port } of vip.members) {
-        const ports = this.#servers.get(address) ?? new Set()
-        this.#servers.set(address, ports.add((vip.protocol << 16) | port))
-      }
-    }
+  }
+
+  #addServer(protocol: number, { address, port }: Server): void {
+    const ports = this.#servers.get(address) ?? new Set()
+    this.#servers.set(address, ports.add((protocol << 16) | port))
+  }
+
+  /** The current members of all VIPs. Unlike the former ones, they are the same on all hosts. */
+  get members(): readonly VirtualMember[] {
+    return this.vips.flatMap(({ members }) => members)
   }
 
   /** Returns whether an address belongs to a VIP. */
@@ -264,7 +281,7 @@ export class VirtualBalancer {
     return whole
   }
 
-  /** Returns whether an address belongs to a member. */
+  /** Returns whether an address belongs to a current or former member. */
   serves(address: number): boolean {
     return this.#servers.has(address)
   }

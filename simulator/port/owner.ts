@@ -3,7 +3,7 @@
 import { macHigh, macLow } from '../../packet/address.ts'
 import { addressAt, commonBits, isLinkLocal6, type Words6 } from '../../packet/address6.ts'
 import { etherTypeIpv6 } from '../../packet/extract.ts'
-import { etherType, ipSrc, ipSrcWord } from '../../packet/key-fields.ts'
+import { etherType, ipDst, ipDstWord, ipSrc, ipSrcWord } from '../../packet/key-fields.ts'
 import {
   placeTag,
   type VirtualBridge,
@@ -37,6 +37,16 @@ export function ownerOfAddress(
   if (entry !== undefined && 'learned' in entry && entry.learned) return undefined
   const mac = entry?.mac ?? (isIpv4 ? undefined : macInLinkLocal(address))
   return mac === undefined ? undefined : ownerOfMac(sim, bridge, mac)
+}
+
+/** Returns the owner of the destination address on a bridge. */
+export function ownerOfDestination(
+  sim: Simulation,
+  bridge: VirtualBridge,
+): VirtualBridgePort | undefined {
+  const isIpv6 = etherType(sim.work) === etherTypeIpv6
+  sim.seeIpDst(isIpv6 ? 128 : 32)
+  return ownerOfAddress(sim, bridge, isIpv6 ? addressAt(sim.work, ipDstWord) : ipDst(sim.work))
 }
 
 /** Extracts the MAC address from the modified EUI-64 format (RFC 4291 appendix A). */

@@ -1,10 +1,13 @@
 /** A client that uses one source port for a pool member and for its VIP. */
 import test, { type ExecutionContext } from 'ava'
-import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
+import { keyOfFrame } from '../../datapath/connection-lookup.ts'
+import { tupleOf } from '../../forwarder/observe/one-way.ts'
+import { tpSrc } from '../../packet/key-fields.ts'
+import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
 import { ip, tcp } from '../isolation/frames.ts'
-import { endpointAt, Site } from '../isolation/site.ts'
+import { endpointAt, outside, Site, type SiteEndpoint } from '../isolation/site.ts'
 import { frameOf } from '../isolation/talk.ts'
 import { type Packet, type Protocol, replyTo, TranslatingWorld } from './translating-world.ts'
 
@@ -73,6 +76,40 @@ test("a direct connection follows a change of the MTU of the member's bridge", (
 })
 
 for (const ct of [true, false])
+  test(`a member that is also on the client's network replies through the router: ${ct ? 'ct' : 'flow state'}`, async (t) => {
+    const [client, sibling, member] = [endpointAt(1, 2), endpointAt(1, 3), endpointAt(2, 2)]
+    const site = await Site.open(
+      (plan) => {
+        for (const number of [1, 2]) plan.network(number)
+        plan.container(client)
+        plan.container(member, { sandbox: 'both' })
+        plan.vip('10.200.0.1', member, 80)
+      },
+      memoryWorld(new MemoryDatapath({ guard: true, ct })),
+    )
+    const send = (from: SiteEndpoint, to: string, segment: readonly number[]) => {
+      const frame = frameOf(from, outside, ip(from.ip, to, 6, segment))
+      const keys = site.inject(from, frame).map((sent) => keyOfFrame(sent.frame))
+      return keys.map((key) => ({ ...tupleOf(key), port: tpSrc(key) }))[0]
+    }
+    t.like(send(client, '10.200.0.1', tcp(40_000, 80, tcpSyn)), { src: client.ip })
+    await site.change((plan) => plan.container(sibling, { sandbox: 'both' }))
+    for (const from of [client, sibling]) {
+      const { src = '', port = 0 } = send(from, '10.200.0.1', tcp(40_001, 80, tcpSyn)) ?? {}
+      t.is(src, '10.2.0.1')
+      t.like(send(member, src, tcp(80, port, tcpSyn | tcpAck)), { src: '10.200.0.1', dst: from.ip })
+    }
+  })
+
+const departures = {
+  'when the member is removed': ['remove poolMember far1'],
+  'when the member gets another port': ['member far1 in far at=10.2.0.2:81'],
+  'when all VIPs are removed': ['near-tcp', 'near-udp', 'far-tcp', 'far-udp'].map(
+    (vip) => `remove vip ${vip}`,
+  ),
+}
+
+for (const ct of [true, false])
   for (const protocol of ['tcp', 'udp'] as const) {
     const variant = `${protocol}, ${ct ? 'ct' : 'flow state'}`
 
@@ -88,6 +125,27 @@ for (const ct of [true, false])
         t.deepEqual(exchange(t, net, requestsOf(protocol), tcpAck), ports, change)
       }
     })
+
+    for (const [event, changes] of Object.entries(departures))
+      test(`a direct connection keeps its changed port ${event}: ${variant}`, (t) => {
+        const net = worldOf(ct)
+        const [balanced, direct] = requestsOf(protocol)
+        const ports = exchange(t, net, [balanced, direct], tcpSyn).slice(1)
+        t.not(ports[0], direct.srcPort)
+        net.run(...changes)
+        t.deepEqual(exchange(t, net, [direct], tcpAck), ports)
+        for (let round = 0; round < 7; round++) {
+          net.world.wait(10_000, 1_000)
+          t.deepEqual(exchange(t, net, [direct], tcpAck), ports)
+        }
+        net.world.restart(undefined, true)
+        t.deepEqual(exchange(t, net, [direct], tcpAck), ports, 'after a restart')
+
+        if (protocol === 'tcp') net.send(direct, tcpRst)
+        net.world.wait(600_000, 1_000)
+        const { balancer } = net.world.forwarder.topology.routers.get('r') ?? {}
+        t.deepEqual(balancer?.former ?? [], [], 'after the end of the connection')
+      })
 
     test(`the client may be a member of another pool: ${variant}`, (t) => {
       const net = worldOf(ct)

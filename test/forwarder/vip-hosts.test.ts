@@ -136,6 +136,27 @@ for (const family of [4, 6] as const) {
     }
   })
 
+  for (const format of [8, 9])
+    test(`direct connections outlast the membership of their server: IPv${family}, format ${format}`, (t) => {
+      const cluster = new VipCluster(family, places)
+      cluster.announce(format, ...hosts)
+      cluster.addMembers(['c2-4'])
+      const direct = protocols.map((protocol): Connection => {
+        const balanced = cluster.request('c1-2', protocol, 40_000)
+        cluster.open(balanced)
+        const request = { ...balanced, dst: addressOf('c2-4', family), dstPort: 8080 }
+        return [request, cluster.open(request)]
+      })
+      for (const [request, arrived] of direct) t.not(arrived.srcPort, request.srcPort)
+      cluster.remove('poolMember', 'c2-4')
+      cluster.run(100)
+      assertIntact(t, cluster, direct, 'after the removal')
+      if (format === 8) return
+      cluster.restart('h2')
+      cluster.stopAgents()
+      assertIntact(t, cluster, direct, 'without agents')
+    })
+
   test(`a client keeps its member on all hosts, and when a member is added: IPv${family}`, (t) => {
     const cluster = new VipCluster(family, places, 80, 'sourceIp')
     cluster.addMembers(members)

@@ -204,10 +204,21 @@ export function testBalance(test: TestFn, options: BalanceOptions): void {
       const replies = (...servers: string[]) =>
         stage.in('c', `${process.execPath} ${samePortChild} ${how} ${port++} ${servers.join(' ')}`)
       t.regex((await replies(...vip, ...direct)).trim(), /^([ab] a b)( \1)?$/, how)
-      // Flow state has no record of a direct connection that kept its port.
-      if (!usesFlowState || how !== 'tcp open')
-        t.regex((await replies(...direct, ...vip)).trim(), /^(a b [ab])( \1)?$/, how)
+      t.regex((await replies(...direct, ...vip)).trim(), /^(a b [ab])( \1)?$/, how)
     }
+
+    // One direct connection has got another port, which must outlast the change of its member.
+    const resume = `${stage.dir}/resume`
+    const words = [process.execPath, samePortChild, 'tcp', resume, `${port}`, ...vip, ...direct]
+    let text = ''
+    stage.spawn('ip', 'netns', 'exec', 'c', ...words).stdout?.on('data', (chunk) => {
+      text += chunk
+    })
+    await eventually(t, () => text, /^[ab] a b $/)
+    await withPort(stage, 8081, async () => {
+      writeFileSync(resume, '')
+      await eventually(t, () => text, /^[ab] a b a b $/)
+    })
   })
 
   test.serial('the status shows whether the agents balance', async (t) => {

@@ -1,13 +1,16 @@
 /**
- * A client that connects to several servers from one source port: `tcp|udp open|closed PORT ADDRESS/PORT…`. It prints
- * each reply, or `-` for none. With `open`, the connections stay open and are used again at the end.
+ * A client that connects to several servers from one source port: `tcp|udp open|closed|FILE PORT ADDRESS/PORT…`. It
+ * prints each reply, or `-` for none. With `open`, the connections stay open and are used again at the end. With a
+ * file, all but the first are used again once that file exists.
  */
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
+import { existsSync } from 'node:fs'
 import { connect, isIPv6 } from 'node:net'
+import { waitFor } from '../wait.ts'
 import { slowness } from './slowness.ts'
 
-const [protocol, mode, source, ...servers] = process.argv.slice(2)
+const [protocol, mode = '', source, ...servers] = process.argv.slice(2)
 const deadline = () => ({ signal: AbortSignal.timeout(10_000 * slowness) })
 
 async function open(host: string, port: number) {
@@ -48,8 +51,10 @@ for (const server of servers) {
   const [host = '', port] = server.split('/')
   const client = await open(host, Number(port))
   await exchange(client)
-  if (mode === 'open') kept.push(client)
-  else client.close()
+  if (mode === 'closed') client.close()
+  else kept.push(client)
 }
-for (const client of kept) await exchange(client)
+const isHeld = mode.startsWith('/')
+if (isHeld) await waitFor(mode, () => existsSync(mode), true)
+for (const client of kept.slice(isHeld ? 1 : 0)) await exchange(client)
 for (const client of kept) client.close()
