@@ -1,4 +1,5 @@
 /** The operations of the API, each of which changes one object in a transaction draft. */
+
 import { randomUUID } from 'node:crypto'
 import { z } from 'zod'
 import { policyOptionNames } from '../names/option-names.ts'
@@ -12,6 +13,7 @@ import { ephemeralKinds } from '../topology/schema/host.ts'
 import type { Draft } from '../topology/store/store.ts'
 import { bindPort } from '../topology/tunnel.ts'
 import { plugVtep, unplugVteps } from '../topology/vtep.ts'
+import { fieldsOf } from '../values/fields.ts'
 import { ApiError } from './error.ts'
 import { checkPrecondition, type Precondition } from './etag.ts'
 import { getExpanded } from './expand.ts'
@@ -154,7 +156,7 @@ function applyOperation(draft: Draft, operation: Operation): OperationResult {
   if (!isWritable(kind))
     throw new ApiError('FORBIDDEN', `${kind} objects are read-only, because the agents manage them`)
   // Containers share these objects, and a later container with the same list would inherit a change.
-  if (isOfPolicy(name) || (kind === 'rule' && isOfPolicy(String(fieldOf(value, 'chain')))))
+  if (isOfPolicy(name) || (kind === 'rule' && isOfPolicy(String(fieldsOf(value).chain))))
     throw new ApiError(
       'FORBIDDEN',
       `the ${kind} belongs to a network policy and is read-only; change ${policyOptionNames.ingress} or ` +
@@ -191,10 +193,10 @@ function put(
   value: unknown,
   created: boolean,
 ): OperationResult {
-  const inside = fieldOf(value, 'id')
+  const inside = fieldsOf(value).id
   if (inside !== undefined && inside !== id)
     throw new ApiError('INVALID_REQUEST', `${kind}: id: must be ${id}, or omitted`)
-  const complete = { ...speakerOf(draft, kind, id), ...Object(value), id }
+  const complete = { ...speakerOf(draft, kind, id), ...fieldsOf(value), id }
   if (kind === 'addressGroup') putGroup(draft, parseObject(kind, complete))
   else draft.put(kind, parseObject(kind, complete))
   // Every new binding gets a tunnel key.
@@ -214,10 +216,4 @@ function speakerOf(draft: Draft, kind: Kind, id: string): { readonly interface?:
 function completeBinding(draft: Draft, id: string): void {
   const binding = draft.get('binding', id)
   if (binding !== undefined) bindPort(draft, binding)
-}
-
-function fieldOf(value: unknown, field: string): unknown {
-  return typeof value === 'object' && value !== null
-    ? Object.getOwnPropertyDescriptor(value, field)?.value
-    : undefined
 }

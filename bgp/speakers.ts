@@ -351,7 +351,9 @@ export class BgpSpeakers {
   async #removeObsolete(planned: readonly BgpRouter[]): Promise<boolean> {
     const { run = runCommand, runDir, hostId, links, deletionGuard } = this.#dependencies
     const wanted = new Set(planned.map(({ id }) => speakerName(hostId, id)))
-    const running = new Map([...this.#instances].map(([id, one]) => [speakerName(hostId, id), one]))
+    const running = new Map(
+      [...this.#instances].map(([id, instance]) => [speakerName(hostId, id), instance]),
+    )
     const leftover = this.#isCleanedUp ? [] : existingDaemonNames(hostId, runDir)
     const all = new Set([...running.keys(), ...leftover])
     const obsolete = [...all].filter((name) => !wanted.has(name))

@@ -5,6 +5,7 @@ import { createInterface } from 'node:readline'
 import { readSmallFile } from '../files/input.ts'
 import { decodeText } from '../text/decode.ts'
 import { describeNonAscii, unquote } from '../text/typing.ts'
+import type { Kind, ObjectOf } from '../topology/model.ts'
 import { hasCode, readFailure } from '../values/error.ts'
 import { fieldsOf } from '../values/fields.ts'
 import { accessAdvice } from './agent-socket.ts'
@@ -38,6 +39,8 @@ export interface ClientSettings {
   readonly caFile?: string | undefined
 }
 
+type Filters = Readonly<Record<string, string>>
+
 const limits = { responseMs: 30_000, responseSizeMax: 256 * 1024 * 1024, pageSize: 10_000 } as const
 
 /** A client of one agent. It reuses its connection for consecutive requests. */
@@ -50,13 +53,22 @@ export class Client {
   }
 
   /** Lists all objects of a kind whose fields match the filters. @throws CliError */
-  async list(kind: string, filters: Readonly<Record<string, string>> = {}): Promise<Item[]> {
+  list(kind: string, filters: Filters = {}): Promise<Item[]> {
+    return this.#listPages(kind, filters)
+  }
+
+  /** Like `list`, with the type of a kind. The agent has validated the objects. @throws CliError */
+  objects<K extends Kind>(kind: K, filters: Filters = {}): Promise<ObjectOf<K>[]> {
+    return this.#listPages(kind, filters)
+  }
+
+  async #listPages<Value>(kind: string, filters: Filters): Promise<Value[]> {
     const query = new URLSearchParams({ ...filters, limit: String(limits.pageSize) })
-    const items: Item[] = []
+    const items: Value[] = []
     let path: string | undefined = `/v1/${kind}?${query}`
     while (path !== undefined) {
       const { value, next } = await this.#request('GET', path)
-      items.push(...(value as Item[]))
+      items.push(...(value as Value[]))
       path = next
     }
     return items

@@ -89,10 +89,10 @@ export class HealthChecks {
       this.#probes.delete(id)
       routers.get(probe.monitored.router)?.probes?.delete(probe.sourcePort)
     }
-    for (const [id, one] of wanted) {
+    for (const [id, monitored] of wanted) {
       const known = this.#probes.get(id)
-      if (known !== undefined) known.monitored = one
-      else this.#probes.set(id, { ...fresh, monitored: one, nextMs: nowMs })
+      if (known !== undefined) known.monitored = monitored
+      else this.#probes.set(id, { ...fresh, monitored, nextMs: nowMs })
     }
   }
 

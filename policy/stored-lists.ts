@@ -212,7 +212,7 @@ function describe(
   return {
     name,
     entries,
-    users: [...users].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, one]) => one),
+    users: [...users].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, user]) => user),
   }
 }
 

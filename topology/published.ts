@@ -44,10 +44,12 @@ export function withoutScope(hostAddress: string): string {
 
 /** Returns whether two host addresses or wildcards share an address. */
 export function hostAddressesOverlap(a: string, b: string): boolean {
-  const one = scopeOf(a)
+  const scope = scopeOf(a)
   const other = scopeOf(b)
-  if (!(one.ipv4 && other.ipv4) && !(one.ipv6 && other.ipv6)) return false
-  return one.address === undefined || other.address === undefined || one.address === other.address
+  if (!(scope.ipv4 && other.ipv4) && !(scope.ipv6 && other.ipv6)) return false
+  return (
+    scope.address === undefined || other.address === undefined || scope.address === other.address
+  )
 }
 
 /** Orders host addresses for matching: single addresses, then one-family wildcards, then the full wildcard. */

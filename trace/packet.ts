@@ -208,7 +208,7 @@ function routerPortBehind(reader: Reader, port: BridgePort): RouterPort | undefi
 
 function isIn(network: string, address: string): boolean {
   const block = parseBlock(network)
-  const one = parseAddress(address)
-  if (block === undefined || one === undefined || block.bits !== one.bits) return false
-  return block.first <= one.value && one.value <= block.last
+  const parsed = parseAddress(address)
+  if (block === undefined || parsed === undefined || block.bits !== parsed.bits) return false
+  return block.first <= parsed.value && parsed.value <= block.last
 }

@@ -70,12 +70,12 @@ function readCount(text: string | undefined): number {
 async function readContainers(client: Client): Promise<CaptureTargets> {
   const [status, endpoints, hosts, names] = await Promise.all([
     readStatus(client),
-    client.list('endpoint'),
+    client.objects('endpoint'),
     client.list('host'),
     client.names(),
   ])
   return {
-    endpoints: endpoints as unknown as readonly Endpoint[],
+    endpoints,
     // The status has queried Docker, so it also knows a container that has only just started.
     names: new Map([
       ...Object.entries(names),

@@ -83,10 +83,12 @@ function counted(count: number, noun: string): string {
 
 /** Reads the topology objects for `midonet host list`. */
 async function readHosts(client: Client): Promise<HostObjects> {
-  const list = (kind: string) => client.list(kind)
-  const [hosts, zones, members, bindings, alive] = await Promise.all(
-    ['host', 'tunnelZone', 'zoneMember', 'binding', 'hostAlive'].map(list),
-  )
-  const known = { hosts, zones, members, bindings } as unknown as Omit<HostObjects, 'alive'>
-  return { ...known, alive: new Set(alive?.map(({ id }) => id)) }
+  const [hosts, zones, members, bindings, alive] = await Promise.all([
+    client.objects('host'),
+    client.objects('tunnelZone'),
+    client.objects('zoneMember'),
+    client.objects('binding'),
+    client.objects('hostAlive'),
+  ])
+  return { hosts, zones, members, bindings, alive: new Set(alive.map(({ id }) => id)) }
 }

@@ -101,8 +101,8 @@ async function ensureNetwork(name: string, options: Options, mayCreate: boolean)
   const body = requestOf(name, options, driver, members[0])
   const { Id: id } =
     existing ?? ((await docker(dockerSocket, '/networks/create', body)) as DockerNetwork)
-  const stored = await withAgent({}, (client) => client.find('network', id))
-  const subnets = stored ? subnetsOf(stored as unknown as Network).map(({ subnet }) => subnet) : []
+  const [stored] = await withAgent({}, (client) => client.objects('network', { id }))
+  const subnets = stored ? subnetsOf(stored).map(({ subnet }) => subnet) : []
   const state = existing ? 'unchanged' : members.length === 0 ? 'created' : 'attached'
   const verbs = { unchanged: 'Already attached to', created: 'Created', attached: 'Attached to' }
   const dockerName = existing?.Name ?? name
@@ -115,10 +115,12 @@ async function ensureNetwork(name: string, options: Options, mayCreate: boolean)
 
 function readSources(): Promise<NamedObjects> {
   return withAgent({}, async (client) => {
-    const [networks, bridges, names] = await Promise.all(
-      ['network', 'bridge', 'dockerName'].map((kind) => client.list(kind)),
-    )
-    return { networks, bridges, names } as unknown as NamedObjects
+    const [networks, bridges, names] = await Promise.all([
+      client.objects('network'),
+      client.objects('bridge'),
+      client.objects('dockerName'),
+    ])
+    return { networks, bridges, names }
   })
 }
 

@@ -204,12 +204,12 @@ function combineAddresses(
   values: Values,
 ): Readonly<Record<string, unknown>> {
   const all = values.get('addresses')
-  const one = values.get('address')
+  const given = values.get('address')
   const within = values.get('net')
   if (all !== undefined) return byFamily(all.text?.split(',') ?? [])
-  if (one === undefined && within === undefined) return {}
+  if (given === undefined && within === undefined) return {}
   const [current = ''] = addressesOf(item ?? { id: '' })
-  const host = one === undefined ? current.split('/')[0] : one.text
+  const host = given === undefined ? current.split('/')[0] : given.text
   const network = within === undefined ? networkOf(current) : within.text
   if (host === undefined || host === '') return byFamily([])
   if (host.includes('/')) return byFamily([host])

@@ -88,7 +88,9 @@ export class EtcdProcess {
     // A stack trace follows the message of a panic.
     const isFatal = (line: string) => /^(panic|fatal error):|"level":"(fatal|panic)"/.test(line)
     const line = lines.findLast(isFatal) ?? lines.at(-1) ?? ''
-    const fields = [...line.matchAll(/"(?:msg|error)":"((?:[^"\\]|\\.)*)"/g)].map(([, one]) => one)
+    const fields = [...line.matchAll(/"(?:msg|error)":"((?:[^"\\]|\\.)*)"/g)].map(
+      ([, text]) => text,
+    )
     return `${(fields.join(': ') || line).slice(0, 300) || 'no message'}; see ${this.#logFile}`
   }
 

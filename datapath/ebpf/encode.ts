@@ -277,17 +277,18 @@ export function decodeSlots(bytes: Uint8Array, floods?: FloodTable): readonly Ac
     }
     if (kind === slot.natRange || kind === slot.recirculate)
       return [...actions, ...decodeRecirculation(bytes.subarray(start))]
-    const one = bytes.subarray(start, start + entry.slotSize)
+    const slotBytes = bytes.subarray(start, start + entry.slotSize)
     if (kind === slot.tunnelSrc6) {
-      tunnelSrc = readAddress6(one, slotPayload)
+      tunnelSrc = readAddress6(slotBytes, slotPayload)
       continue
     }
     if (kind === slot.flood && floods !== undefined) {
-      const lists = itemsOfSlot(new DataView(one.buffer), one.byteOffset)
+      const lists = itemsOfSlot(new DataView(slotBytes.buffer), slotBytes.byteOffset)
       for (const list of lists) actions.push(...floods.read(list))
       continue
     }
-    const decoded = kind === slot.setTunnel6 ? decodeTunnel6(one, tunnelSrc) : decodeSlot(kind, one)
+    const decoded =
+      kind === slot.setTunnel6 ? decodeTunnel6(slotBytes, tunnelSrc) : decodeSlot(kind, slotBytes)
     if (decoded === undefined) return undefined
     actions.push(...decoded)
   }

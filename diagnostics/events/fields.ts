@@ -84,12 +84,12 @@ function flatten({ kind, value }: Entry): ReadonlyMap<string, unknown> {
   const fields = new Map<string, unknown>()
   // The agent of each host rewrites its interfaces whenever they change.
   if (kind === 'host') return fields.set('name', value.name)
-  for (const [field, one] of Object.entries(value)) {
-    if (field === 'id' || one === undefined) continue
-    if (!['condition', 'action', 'options'].includes(field) || typeof one !== 'object')
-      fields.set(field, one)
+  for (const [field, content] of Object.entries(value)) {
+    if (field === 'id' || content === undefined) continue
+    if (!['condition', 'action', 'options'].includes(field) || typeof content !== 'object')
+      fields.set(field, content)
     else
-      for (const [part, inner] of Object.entries(one))
+      for (const [part, inner] of Object.entries(content))
         if (inner !== undefined) fields.set(part === 'kind' ? field : part, inner)
   }
   for (const field of omitted[kind] ?? []) fields.delete(field)
@@ -118,6 +118,8 @@ function format(value: unknown, names: ReadonlyMap<string, string>): string {
     if ('more' in value && Array.isArray(value.more)) return format([range, ...value.more], names)
     return 'ports' in value ? `${range}:${format(value.ports, names)}` : range
   }
-  const parts = Object.entries(value).map(([field, one]) => `${field}=${format(one, names)}`)
+  const parts = Object.entries(value).map(
+    ([field, content]) => `${field}=${format(content, names)}`,
+  )
   return `{${parts.join(' ')}}`
 }

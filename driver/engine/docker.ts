@@ -295,8 +295,8 @@ async function listStopped(docker: Dockerode): Promise<StoppedContainer[]> {
   return listed.map(({ Id: id, HostConfig, NetworkSettings }) => ({
     id,
     sharesNamespace: HostConfig?.NetworkMode?.startsWith('container:') === true,
-    networks: Object.entries(NetworkSettings?.Networks ?? {}).map(([name, one]) => ({
-      id: one.NetworkID ?? '',
+    networks: Object.entries(NetworkSettings?.Networks ?? {}).map(([name, attachment]) => ({
+      id: attachment.NetworkID ?? '',
       name,
     })),
   }))
@@ -396,11 +396,15 @@ function describeContainer(container: Dockerode.ContainerInfo): DockerContainer 
     published: (Ports ?? []).flatMap((port) =>
       port.PublicPort ? `${port.PrivatePort}/${port.Type}` : [],
     ),
-    endpoints: Object.entries(NetworkSettings?.Networks ?? {}).flatMap(([networkName, one]) => {
-      const { EndpointID: id, NetworkID: network } = one
-      const addresses = [one.IPAddress, one.GlobalIPv6Address].filter(Boolean).map(canonicalAddress)
-      return id ? [{ id, network, networkName, addresses }] : []
-    }),
+    endpoints: Object.entries(NetworkSettings?.Networks ?? {}).flatMap(
+      ([networkName, attachment]) => {
+        const { EndpointID: id, NetworkID: network } = attachment
+        const addresses = [attachment.IPAddress, attachment.GlobalIPv6Address]
+          .filter(Boolean)
+          .map(canonicalAddress)
+        return id ? [{ id, network, networkName, addresses }] : []
+      },
+    ),
   }
 }
 

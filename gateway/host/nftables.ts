@@ -253,11 +253,11 @@ function portMappingRules(mapping: DesiredPortMapping): readonly string[] {
   const { protocol, hostAddress, hostPort, address, address6, port, endpoint } = mapping
   // The agent proxies connections to ::1 itself, because replies to ::1 cannot arrive from a link.
   if (hostAddress === loopback6) return []
-  const one = scopeOf(hostAddress ?? everyAddress).address
+  const bound = scopeOf(hostAddress ?? everyAddress).address
   const name = comment(`endpoint ${endpoint.slice(0, 12)}`)
   // Each rule must match one address family, because its DNAT target is invalid for the other.
-  const ipv4 = one === undefined ? 'meta nfproto ipv4' : `ip daddr ${one}`
-  const ipv6 = one === undefined ? 'meta nfproto ipv6' : `ip6 daddr ${one}`
+  const ipv4 = bound === undefined ? 'meta nfproto ipv4' : `ip daddr ${bound}`
+  const ipv6 = bound === undefined ? 'meta nfproto ipv6' : `ip6 daddr ${bound}`
   const to = `${protocol} dport ${hostPort} counter dnat`
   return [
     ...(address === undefined ? [] : [`${ipv4} ${to} ip to ${address}:${port} ${name}`]),

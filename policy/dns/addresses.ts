@@ -336,7 +336,7 @@ export class ResolvedAddresses {
     for (const { address, ttlS, groups } of grants) {
       const stored = this.#touch(endpoint, address)
       const keepMs = Math.max(ttlS * 1000, this.#holdMs)
-      const before = stored.names.find(([one]) => one === name)?.[1] ?? 0
+      const before = stored.names.find(([known]) => known === name)?.[1] ?? 0
       // The margin saves a write for each repeated lookup.
       const expiresMs = before >= nowMs + keepMs ? before : nowMs + Math.ceil(keepMs * 1.1)
       stored.names = withName(stored.names, [name, expiresMs])

@@ -120,7 +120,7 @@ export class Speakers {
     const wanted = this.#wanted(dependencies)
     for (const [id, { port, isHere }] of this.#speaking)
       if (wanted.get(id)?.isHere !== isHere) this.#silence(id, port, dependencies, tags, bindings)
-    for (const [id, one] of wanted) this.#let(id, one, dependencies, tags, bindings)
+    for (const [id, port] of wanted) this.#let(id, port, dependencies, tags, bindings)
   }
 
   /** Sets the vport of a daemon's binding, or 0 for none. Returns undefined if `id` is not a daemon's binding. */
@@ -176,8 +176,8 @@ export class Speakers {
     const text = peers.toSorted().join()
     const known = this.#speaking.get(id)
     if (known?.port === port && known.text === text) return
-    const one = { port, text, isHere, vport: known?.vport ?? 0 }
-    this.#speaking.set(id, one)
+    const speaking = { port, text, isHere, vport: known?.vport ?? 0 }
+    this.#speaking.set(id, speaking)
     const name = prefix + id
     const peers6 = wordsOf(peers)
     const own6 = (port.ipv6?.addresses ?? []).map(({ words }) => words)
@@ -192,7 +192,7 @@ export class Speakers {
       output: undefined,
       remote: isHere ? undefined : dependencies.peers.remoteOf(name),
     }
-    this.#plug(one)
+    this.#plug(speaking)
     tags.push(port.tag)
     if (known !== undefined || !isHere) return
     dependencies.bindings.set(name, {

@@ -205,8 +205,8 @@ test('the shortest cycle is detected', (t) => {
 
 const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] = [
   [/throw new (Type|Range)?Error\(/, 'a bare error: give it a class with a code', () => true],
-  [/@ts-(ignore|expect-error)/, 'an escape from the type system', () => true],
-  [/(?<![\w.#])Object\(/, 'a value of the type any: use fieldsOf', () => true],
+  [/@ts-(ignore|expect-error)| as unknown as /, 'an escape from the type system', () => true],
+  [/(?<![\w#]|\w\.)Object\(/, 'a value of the type any: use fieldsOf', () => true],
   [/\[\w+\] = await Promise\.allSettled/, 'a catch under another name', () => true],
   [/\.(get|has)\([^()]* \?\? ''\)/, 'an empty key: use valueAt or contains', () => true],
   [/\.get\('\w+', [^()]* \?\? ''\)/, 'an empty id: the store accepts undefined', () => true],

@@ -141,8 +141,8 @@ export class Sweep {
       const expiryMs = expiryOf(values.view, value)
       if (isGone || expiryMs < nowMs || isLongIdle(expiryMs - nowMs)) {
         const words = keys.words.subarray(key / 4, (key + connectionKey.size) / 4)
-        const one = { key: words, values: values.view, at: value }
-        if (isGone || expiryMs < nowMs || isUnacknowledged(this.#connections, one)) {
+        const stored = { key: words, values: values.view, at: value }
+        if (isGone || expiryMs < nowMs || isUnacknowledged(this.#connections, stored)) {
           this.#remove(words, isGone, expiryMs)
           continue
         }

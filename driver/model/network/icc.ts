@@ -41,10 +41,10 @@ export function syncIsolation(draft: Draft, bridge: string): void {
  * `CONFLICT`
  */
 function checkIsolation(networks: readonly Network[], isFree: boolean): void {
-  const one = networks.find((network) => !isIsolated(network))
+  const open = networks.find((network) => !isIsolated(network))
   const reason = isFree
-    ? one &&
-      `network ${one.id} on the same bridge does not set it; use the same value for both networks`
+    ? open &&
+      `network ${open.id} on the same bridge does not set it; use the same value for both networks`
     : 'the bridge already has an outbound chain; isolate the containers in that chain'
   if (reason === undefined) return
   throw new DriverError('CONFLICT', `midonet: cannot apply enable_icc=false: ${reason}`)

@@ -115,7 +115,9 @@ export function findWrongMembers(reader: Reader, host: string): readonly Correct
       const group = reader.get('addressGroup', id)
       if (group === undefined) return []
       const members = new Set(completeGroup(reader, group).addresses)
-      const named = new Set(wanted.get(id)?.flatMap(([, one]) => addressesOfEndpoint(one)))
+      const named = new Set(
+        wanted.get(id)?.flatMap(([, endpoint]) => addressesOfEndpoint(endpoint)),
+      )
       const come = [...named].filter((address) => !members.has(address))
       const gone = [...members].filter((address) => addresses.has(address) && !named.has(address))
       return come.length + gone.length === 0 ? [] : { group: id, come, gone }
