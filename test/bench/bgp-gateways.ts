@@ -9,7 +9,7 @@ import {
   pingDuring,
   signalFrr,
   waitForGateways,
-} from '../lab/bgp-gateways.ts'
+} from '../lab/gateway/bgp-gateways.ts'
 import type { Hosts } from '../lab/hosts.ts'
 import { until } from './bgp-learn.ts'
 import type { Row } from './row.ts'

@@ -4,8 +4,8 @@
  *   host 2     host 1 (gateway) ─ up1 ═ eth0 in hs-r1 (AS 3)
  */
 import { readdirSync, readFileSync } from 'node:fs'
-import { shared } from '../lab/bgp-gateways.ts'
-import { startRouter } from '../lab/bgp-world.ts'
+import { shared } from '../lab/gateway/bgp-gateways.ts'
+import { startRouter } from '../lab/gateway/bgp-world.ts'
 import { Hosts, hostName } from '../lab/hosts.ts'
 import type { Stage } from '../lab/stage.ts'
 import { BenchError, countLearned, measureLearning, until } from './bgp-learn.ts'

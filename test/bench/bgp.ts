@@ -5,8 +5,8 @@
 
 import { bgpProtocol } from '../../bgp/learned.ts'
 import { openRouteMonitor } from '../../datapath/linux/route-monitor.ts'
-import { layCables, sessionsOf, startRouters } from '../lab/bgp-world.ts'
 import { Engine } from '../lab/engine.ts'
+import { layCables, sessionsOf, startRouters } from '../lab/gateway/bgp-world.ts'
 import { Stage } from '../lab/stage.ts'
 import { waitFor } from '../wait.ts'
 import { BenchError, countLearned, measureLearning, median, until } from './bgp-learn.ts'

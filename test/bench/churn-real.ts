@@ -10,7 +10,7 @@ import { connect, createServer, type Server, type Socket } from 'node:net'
 import { realClock } from '../../runtime/clock.ts'
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
 import { post } from '../driver/agent.ts'
-import { logCommits } from '../lab/commit-log.ts'
+import { logCommits } from '../lab/etcd/commit-log.ts'
 import {
   hostName,
   makeHosts,

@@ -4,7 +4,7 @@
  * transport mode with AES-GCM. Prints one line of JSON.
  */
 import { randomBytes } from 'node:crypto'
-import { statusOf, waitForEncryption } from '../lab/encryption.ts'
+import { statusOf, waitForEncryption } from '../lab/hosts/encryption.ts'
 import { Hosts, hostName, sh, underlayOf } from '../lab/hosts.ts'
 import { waitFor } from '../wait.ts'
 import { bridgeInKernel, furnish, row, tcpStream } from './hosts.ts'

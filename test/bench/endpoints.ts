@@ -15,7 +15,7 @@ import { Forwarder } from '../../forwarder/forwarder.ts'
 import { openEtcdStore } from '../../topology/store/etcd/open.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { contextOn, dockerId, endpointBody, joinBody, networkBody } from '../driver/agent.ts'
-import { EtcdCluster } from '../lab/etcd-cluster.ts'
+import { EtcdCluster } from '../lab/etcd/etcd-cluster.ts'
 import type { Row } from './row.ts'
 
 const part = 1_000

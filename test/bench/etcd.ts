@@ -4,14 +4,14 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { openEtcdStore } from '../../topology/store/etcd/open.ts'
 import type { EtcdStore } from '../../topology/store/etcd/store.ts'
-import { ClusterError, EtcdCluster } from '../lab/etcd-cluster.ts'
+import { ClusterError, EtcdCluster } from '../lab/etcd/etcd-cluster.ts'
 import {
   exhaustQuota,
   hugeGroup,
   largeQuota,
   smallQuota,
   writeRevisions,
-} from '../lab/etcd-load.ts'
+} from '../lab/etcd/etcd-load.ts'
 import { waitFor } from '../wait.ts'
 import type { Row } from './row.ts'
 

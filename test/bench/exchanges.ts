@@ -16,7 +16,7 @@ import {
   write,
 } from '../../datapath/linux/syscall.ts'
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
-import { bindSocket } from '../lab/sockets.ts'
+import { bindSocket } from '../lab/traffic/sockets.ts'
 import { socketAddress } from './socket-address.ts'
 
 const libc = koffi.load(null)

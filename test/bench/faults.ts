@@ -1,10 +1,10 @@
 /** How long three hosts take to recover from a fault, and from the move of a port. */
-import { FaultWorld } from '../lab/fault-world.ts'
-import { Writers } from '../lab/fault-writer.ts'
-import { type HostFault, hostFaults, type Outage, outages } from '../lab/host-faults.ts'
+import { FaultWorld } from '../lab/hosts/fault-world.ts'
+import { Writers } from '../lab/hosts/fault-writer.ts'
+import { type HostFault, hostFaults, type Outage, outages } from '../lab/hosts/host-faults.ts'
+import { intervalMs, PingStream } from '../lab/hosts/hosts-traffic.ts'
+import { furnishHosts } from '../lab/hosts/hosts-world.ts'
 import { Hosts } from '../lab/hosts.ts'
-import { intervalMs, PingStream } from '../lab/hosts-traffic.ts'
-import { furnishHosts } from '../lab/hosts-world.ts'
 import { randomOf } from '../lab/random.ts'
 import type { Row } from './row.ts'
 

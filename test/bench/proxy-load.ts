@@ -1,6 +1,6 @@
 /** A child process that holds some clients of a reverse proxy, because one process has too few descriptors for all. */
 import { once } from 'node:events'
-import { crowdAddress } from '../lab/crowd.ts'
+import { crowdAddress } from '../lab/traffic/crowd.ts'
 import { addressOf, Service } from './exchanges.ts'
 
 const [outside = '', proxy = '', backend = '', host = '', upstream = '', ...numbers] =

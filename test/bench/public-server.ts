@@ -1,8 +1,8 @@
 /** The agent's CPU time beside a published server whose clients are all new, against the same rate from one client. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { addCrowd, crowdAddress, visit } from '../lab/crowd.ts'
 import { Engine, hostAddress } from '../lab/engine.ts'
-import { Sockets } from '../lab/sockets.ts'
+import { addCrowd, crowdAddress, visit } from '../lab/traffic/crowd.ts'
+import { Sockets } from '../lab/traffic/sockets.ts'
 import { Usage } from '../lab/usage.ts'
 import type { Row } from './row.ts'
 

@@ -1,6 +1,6 @@
 /** The UDP and TCP throughput under a bandwidth limit, compared with that limit. */
 import { Engine } from '../lab/engine.ts'
-import { ServiceStage } from '../lab/service-suite.ts'
+import { ServiceStage } from '../lab/suites/service-suite.ts'
 import type { Row } from './row.ts'
 
 const limitMbps = 50

@@ -8,11 +8,11 @@
  */
 
 import { setTimeout as sleep } from 'node:timers/promises'
-import { builtPlugin } from '../lab/built-plugin.ts'
+import { builtPlugin } from '../lab/docker/built-plugin.ts'
+import { pluginName, startPlugin } from '../lab/docker/plugin-machine.ts'
+import { SwarmMachines } from '../lab/docker/swarm-machines.ts'
+import { activeMembers, createWeb } from '../lab/docker/swarm-web.ts'
 import { Engine, image } from '../lab/engine.ts'
-import { pluginName, startPlugin } from '../lab/plugin-machine.ts'
-import { SwarmMachines } from '../lab/swarm-machines.ts'
-import { activeMembers, createWeb } from '../lab/swarm-web.ts'
 import { waitFor } from '../wait.ts'
 import {
   compare,

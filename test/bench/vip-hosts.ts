@@ -3,12 +3,12 @@
  * network, so every balancer translates both addresses. The timed rows use the stations of hosts.ts.
  */
 import { setImmediate } from 'node:timers/promises'
-import { balancerObjects } from '../lab/balancer.ts'
 import { DockerCluster } from '../lab/cluster/docker-hosts.ts'
-import { addCrowd, crowdAddress } from '../lab/crowd.ts'
-import { statusOf } from '../lab/encryption.ts'
 import { hostAddress } from '../lab/engine.ts'
+import { statusOf } from '../lab/hosts/encryption.ts'
 import { env, Hosts, hostName, sh, underlayOf } from '../lab/hosts.ts'
+import { balancerObjects } from '../lab/stage/balancer.ts'
+import { addCrowd, crowdAddress } from '../lab/traffic/crowd.ts'
 import { waitFor } from '../wait.ts'
 import { addressOf, type Route, Service } from './exchanges.ts'
 import { furnish, median } from './hosts.ts'

@@ -2,7 +2,7 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { project } from '../../packaging/project.ts'
-import { readProjectFile } from '../lab/manual.ts'
+import { readProjectFile } from '../lab/install/manual.ts'
 import { generators } from './generated.ts'
 
 for (const [file, generate] of Object.entries(generators))

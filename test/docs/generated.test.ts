@@ -1,7 +1,7 @@
 /** The generated parts of the manual and of plugin.json match the code. */
 import test from 'ava'
 import { problemCodes } from '../../problems/index.ts'
-import { readProjectFile, sectionOf } from '../lab/manual.ts'
+import { readProjectFile, sectionOf } from '../lab/install/manual.ts'
 import { generators } from './generated.ts'
 
 for (const [file, generate] of Object.entries(generators))

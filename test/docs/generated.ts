@@ -3,7 +3,7 @@ import { program } from '../../cli/midonet/main.ts'
 import { describeSettings } from '../../core/settings.ts'
 import { reasons } from '../../simulator/explain/reason.ts'
 import { results } from '../../trace/verdict.ts'
-import { readProjectFile } from '../lab/manual.ts'
+import { readProjectFile } from '../lab/install/manual.ts'
 import { type Service, support } from '../lab/openstack/support.ts'
 
 /** A function for each file, which returns the file with its generated parts brought up to date. */

@@ -4,7 +4,7 @@ import { dirname, join } from 'node:path'
 import test from 'ava'
 import { project } from '../../packaging/project.ts'
 import { filesBelow } from '../../packaging/tree.ts'
-import { readProjectFile, sectionsOf } from '../lab/manual.ts'
+import { readProjectFile, sectionsOf } from '../lab/install/manual.ts'
 
 const manual = filesBelow(join(project, 'docs'))
   .filter((path) => path.endsWith('.md'))

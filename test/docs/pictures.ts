@@ -9,7 +9,7 @@ import { built, project } from '../../packaging/project.ts'
 import { downloaded } from '../downloads/catalog.ts'
 import { fetchDownloads } from '../downloads/fetch.ts'
 import { freePort } from '../driver/free-port.ts'
-import { forwardPort, openBrowser } from '../lab/browser.ts'
+import { forwardPort, openBrowser } from '../lab/console/browser.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../lab/dns-upstream.ts'
 import { Engine, EngineError, image } from '../lab/engine.ts'
 

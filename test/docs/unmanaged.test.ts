@@ -4,8 +4,8 @@ import { join } from 'node:path'
 import test from 'ava'
 import { project } from '../../packaging/project.ts'
 import { linkPatterns, unmanagedFiles } from '../../packaging/unmanaged.ts'
+import { readProjectFile, sectionOf } from '../lab/install/manual.ts'
 import { linksBySource } from '../lab/link-names.ts'
-import { readProjectFile, sectionOf } from '../lab/manual.ts'
 
 const names = Object.values(linksBySource).flat()
 const matches = (pattern: string, name: string) =>

@@ -7,7 +7,7 @@ import test from 'ava'
 import { dockerId } from '../driver/agent.ts'
 import { isLong } from '../effort.ts'
 import { fixture } from '../fixture.ts'
-import { Pings } from '../lab/pings.ts'
+import { Pings } from '../lab/traffic/pings.ts'
 import { GuestHost, ping, run } from './guest-host.ts'
 
 // A namespace isolates the agent from the datapaths of the other files in this bundle.

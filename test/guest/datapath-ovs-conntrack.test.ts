@@ -5,7 +5,7 @@ import type { FlowMatch, Upcall } from '../../datapath/datapath.ts'
 import { type OvsDatapath, openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
 import { readField } from '../../packet/flow-key.ts'
 import { formatActions, parseActions, parseKey } from '../../packet/text.ts'
-import { enterFreshNetwork, TapPort } from '../lab/tap-port.ts'
+import { enterFreshNetwork, TapPort } from '../lab/datapath/tap-port.ts'
 import { frame } from '../packet/frame.ts'
 
 enterFreshNetwork()

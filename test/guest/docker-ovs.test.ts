@@ -1,9 +1,9 @@
 /** Runs in a guest (test/vm): a Docker Engine and our agent on the kernel module's datapath. */
 
 import test, { type ExecutionContext } from 'ava'
-import { captureDuring } from '../lab/capture.ts'
+import { captureDuring } from '../lab/docker/capture.ts'
 import { Engine, outsideAddress } from '../lab/engine.ts'
-import { Pings } from '../lab/pings.ts'
+import { Pings } from '../lab/traffic/pings.ts'
 
 let engine: Engine
 

@@ -3,7 +3,7 @@ import test from 'ava'
 import { openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import { host, put, Topology } from '../forwarder/world.ts'
-import { enterFreshNetwork, TapPort } from '../lab/tap-port.ts'
+import { enterFreshNetwork, TapPort } from '../lab/datapath/tap-port.ts'
 import { frame } from '../packet/frame.ts'
 
 enterFreshNetwork()

@@ -10,7 +10,7 @@
  */
 import { spawnSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
-import { enterFreshNetwork, TapPort } from '../lab/tap-port.ts'
+import { enterFreshNetwork, TapPort } from '../lab/datapath/tap-port.ts'
 import { frame } from '../packet/frame.ts'
 import { countUnkept, LoadError, startOurs, startPeer } from './flow-sides.ts'
 import { senders, stationMac, stations } from './flow-world.ts'

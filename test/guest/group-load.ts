@@ -7,7 +7,7 @@
 import { readFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { median } from '../bench/docker.ts'
-import { enterFreshNetwork } from '../lab/tap-port.ts'
+import { enterFreshNetwork } from '../lab/datapath/tap-port.ts'
 import { openEchoes } from './echo-load.ts'
 import { LoadError, runTool, startOurs, startOvn, startPeer } from './flow-sides.ts'
 import { client, furnish, inside } from './flow-stations.ts'

@@ -1,9 +1,9 @@
 /** Runs in a guest (test/vm): a security group on the kernel module, which tracks its connections. */
 import { once } from 'node:events'
 import test, { type ExecutionContext } from 'ava'
+import { furnishWorld, type WorldRule, type WorldSpec } from '../lab/stage/stage-world.ts'
+import { ask, ping, serve } from '../lab/stage/station.ts'
 import { guest, Stage } from '../lab/stage.ts'
-import { furnishWorld, type WorldRule, type WorldSpec } from '../lab/stage-world.ts'
-import { ask, ping, serve } from '../lab/station.ts'
 import { eventually } from '../wait.ts'
 
 const load = new URL('../bench/connection-load.js', import.meta.url).pathname

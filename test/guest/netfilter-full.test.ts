@@ -6,9 +6,9 @@ import { execFileSync } from 'node:child_process'
 import test from 'ava'
 import { Clients } from '../datapath/busy-server.ts'
 import { TrackedNet } from '../datapath/suite-track.ts'
-import { routeThroughNetfilter } from '../lab/netfilter-router.ts'
-import { enterFreshNetwork, TapPort } from '../lab/tap-port.ts'
-import { openTapWorld } from '../lab/tap-world.ts'
+import { routeThroughNetfilter } from '../lab/datapath/netfilter-router.ts'
+import { enterFreshNetwork, TapPort } from '../lab/datapath/tap-port.ts'
+import { openTapWorld } from '../lab/datapath/tap-world.ts'
 
 const size = 1_024
 

@@ -4,7 +4,7 @@ import { type OvsDatapath, openOvsDatapath } from '../../datapath/ovs/ovs-datapa
 import type { Action } from '../../packet/action.ts'
 import { matches } from '../../packet/flow-key.ts'
 import { keyOf, type World } from '../datapath/net.ts'
-import { enterFreshNetwork, TapPort } from '../lab/tap-port.ts'
+import { enterFreshNetwork, TapPort } from '../lab/datapath/tap-port.ts'
 
 enterFreshNetwork()
 const taps = ['mda', 'mdb', 'mdc'].map((name) => new TapPort(name))

@@ -3,7 +3,7 @@
  * stream and round trips between two namespaces after all flows are installed. The cost is then that of the
  * module and of the flows' actions. Prints one line of JSON.
  */
-import { enterFreshNetwork } from '../lab/tap-port.ts'
+import { enterFreshNetwork } from '../lab/datapath/tap-port.ts'
 import { LoadError, startOurs, startPeer } from './flow-sides.ts'
 import { client, furnish, inside } from './flow-stations.ts'
 import { stationMac } from './flow-world.ts'

@@ -1,8 +1,8 @@
 /** Runs in a guest (test/vm): a server behind a switch, on the kernel module, with real sockets. */
 import test from 'ava'
-import type { OvsdbServer } from '../lab/ovsdb-server.ts'
+import type { OvsdbServer } from '../lab/gateway/ovsdb-server.ts'
+import { fastSwitch, joinFastSwitch } from '../lab/gateway/vtep-switch.ts'
 import { guest, Stage } from '../lab/stage.ts'
-import { fastSwitch, joinFastSwitch } from '../lab/vtep-switch.ts'
 import { eventually } from '../wait.ts'
 
 const stage = new Stage(guest, 'ovs')

@@ -9,7 +9,7 @@ import { bind, check, setSocketOption, socket } from '../../datapath/linux/sysca
 import { parseIp } from '../../packet/address.ts'
 import { socketAddress } from '../bench/socket-address.ts'
 import { type Engine, EngineError } from './engine.ts'
-import { bindSocket } from './sockets.ts'
+import { bindSocket } from './traffic/sockets.ts'
 
 const [afInet, afInet6, sockStream, sockDgram, sockCloexec] = [2, 10, 1, 2, 0x80000]
 const [solSocket, soReuseAddress] = [1, 2]

@@ -21,11 +21,11 @@ import type { DpctlCommand } from '../../api/dpctl-command.ts'
 import type { Status } from '../../diagnostics/status/status.ts'
 import { send } from '../driver/agent.ts'
 import { waitFor } from '../wait.ts'
-import { EngineError, removeCgroups, startMachine } from './engine-machine.ts'
+import { EngineError, removeCgroups, startMachine } from './docker/engine-machine.ts'
 import { slowness } from './slowness.ts'
 import type { Named } from './stage.ts'
 
-export { EngineError, hostAddress, outsideAddress } from './engine-machine.ts'
+export { EngineError, hostAddress, outsideAddress } from './docker/engine-machine.ts'
 
 /** An emulated machine is slow. */
 const isEmulated = process.env.MIDONET_VM === '1'

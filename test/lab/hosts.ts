@@ -8,7 +8,7 @@
 import { execFile, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { waitFor } from '../wait.ts'
-import { EtcdCluster } from './etcd-cluster.ts'
+import { EtcdCluster } from './etcd/etcd-cluster.ts'
 import { type Machine, type Named, Stage } from './stage.ts'
 import { WallClock } from './wall-clock.ts'
 

@@ -3,7 +3,7 @@ import { linkNames } from '../../driver/model/endpoint/link-names.ts'
 import { datapathInterface, interfaceFor } from '../../gateway/uplink/uplink.ts'
 import { nameOf } from '../../simulator/compile/peer.ts'
 import { speakerInterface } from '../../topology/bgp.ts'
-import { readProjectFile } from './manual.ts'
+import { readProjectFile } from './install/manual.ts'
 
 /** Returns a name that is private to a source file. @throws RangeError if the file no longer matches */
 function nameIn(path: string, pattern: RegExp): string {

@@ -6,7 +6,7 @@ import { Resolver, type ResolverDependencies } from '../../policy/dns/resolver.t
 import { Upstream } from '../../policy/dns/upstream.ts'
 import type { Policy } from '../../topology/policy/list.ts'
 import { exchange, MockUpstream } from '../lab/dns-upstream.ts'
-import { signedQuery, variedQueries, variedResponse } from '../lab/dns-variety.ts'
+import { signedQuery, variedQueries, variedResponse } from '../lab/traffic/dns-variety.ts'
 
 async function start(t: ExecutionContext) {
   const mock = new MockUpstream()

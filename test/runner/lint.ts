@@ -9,7 +9,7 @@ import { built, project } from '../../packaging/project.ts'
 import type { Command } from './isolation.ts'
 import type { Outcome } from './tap.ts'
 
-const python = ['openstack', 'test/openstack', 'test/lab/ping.py']
+const python = ['openstack', 'test/openstack', 'test/lab/programs/ping.py']
 
 /** Debian's programs by path, because other versions in PATH have other rules. */
 export const linters = {

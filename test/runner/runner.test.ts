@@ -164,7 +164,7 @@ const unseeded: readonly (readonly [pattern: RegExp, sample: string, ...allowed:
     'randomInt(10)',
     'effort.ts',
     'driver/free-port.ts',
-    'lab/sockets.ts',
+    'lab/traffic/sockets.ts',
   ],
 ]
 

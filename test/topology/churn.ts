@@ -6,7 +6,7 @@ import {
   type PlayedNetwork,
   type SendCall,
 } from '../driver/docker-calls.ts'
-import type { LoggedCommit } from '../lab/commit-log.ts'
+import type { LoggedCommit } from '../lab/etcd/commit-log.ts'
 
 /** The parameters of a workload. */
 export interface Churn {

@@ -2,7 +2,7 @@
 import test, { type ExecutionContext } from 'ava'
 import { unreachable } from '../../topology/store/etcd/error.ts'
 import type { Draft } from '../../topology/store/store.ts'
-import { describeCommit, logCommits } from '../lab/commit-log.ts'
+import { describeCommit, logCommits } from '../lab/etcd/commit-log.ts'
 import { hostId, ScaleWorld } from './scale.ts'
 
 test('a commit that the watch has confirmed is not sent again', async (t) => {

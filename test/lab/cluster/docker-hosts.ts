@@ -3,7 +3,7 @@ import { once } from 'node:events'
 import { createInterface } from 'node:readline'
 import type { ExecutionContext } from 'ava'
 import { Engine, EngineError } from '../engine.ts'
-import type { EtcdCluster } from '../etcd-cluster.ts'
+import type { EtcdCluster } from '../etcd/etcd-cluster.ts'
 import { hostName, joinUnderlay, makeCore, removeNamespaces, sh, startStore } from '../hosts.ts'
 import { cli } from './commands.ts'
 

@@ -9,6 +9,7 @@ import type { ClusterMembership } from '../../../cluster/membership.ts'
 import type { Timers } from '../../../core/timers.ts'
 import { waitFor } from '../../wait.ts'
 import type { Result } from '../engine.ts'
+import { answered } from '../hosts/hosts-traffic.ts'
 import {
   hostName,
   joinUnderlay,
@@ -18,7 +19,6 @@ import {
   sh,
   underlayOf,
 } from '../hosts.ts'
-import { answered } from '../hosts-traffic.ts'
 import { slowness } from '../slowness.ts'
 import { Stage } from '../stage.ts'
 import { timers } from '../timers.ts'

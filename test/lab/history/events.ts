@@ -4,9 +4,9 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import Docker from 'dockerode'
 import { numberedReleases } from '../../compat/releases.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
-import { balancerObjects } from '../balancer.ts'
 import { type Engine, EngineError } from '../engine.ts'
 import type { Random } from '../random.ts'
+import { balancerObjects } from '../stage/balancer.ts'
 import {
   choose,
   containerNameOf,

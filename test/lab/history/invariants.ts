@@ -11,7 +11,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { mapConcurrently } from '../../../runtime/wait.ts'
 import { hostAddress } from '../engine.ts'
-import type { Talk } from '../sockets.ts'
+import type { Talk } from '../traffic/sockets.ts'
 import { type Application, namesOf, networkOf } from './application.ts'
 import { checkCluster, problemsOf } from './cluster-invariants.ts'
 import type { Container } from './containers.ts'

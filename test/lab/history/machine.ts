@@ -1,10 +1,10 @@
 /** One host of the history test: Docker, Compose, the agent, and the servers outside. */
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'
-import { composeWith } from '../compose.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../dns-upstream.ts'
-import type { Fault } from '../docker-relay.ts'
+import { composeWith } from '../docker/compose.ts'
 import { type Engine, EngineError, hostAddress, outsideAddress } from '../engine.ts'
+import type { Fault } from '../programs/docker-relay.ts'
 import { timers } from '../timers.ts'
 import { WallClock } from '../wall-clock.ts'
 import { Containers } from './containers.ts'
@@ -98,7 +98,7 @@ export class Machine {
   /** Returns the function that sets the faults of Docker's API. The first call restarts the agent behind a relay. */
   async relay(): Promise<(faults: readonly Fault[]) => Promise<void>> {
     if (this.#relay !== undefined) return this.#relay
-    const program = new URL('../docker-relay.js', import.meta.url).pathname
+    const program = new URL('../programs/docker-relay.js', import.meta.url).pathname
     const child = this.engine.spawn(process.execPath, program, '/run/relay.sock')
     const lines = createInterface(child.stdout ?? process.stdin)
     await once(lines, 'line')

@@ -1,6 +1,7 @@
 /** The connections that the history test tries, and the oracle's verdict on each. */
-import type { BalancerSpec } from '../balancer.ts'
+
 import { hostAddress, outsideAddress } from '../engine.ts'
+import type { BalancerSpec } from '../stage/balancer.ts'
 import { type Application, type Direction, networkOf } from './application.ts'
 import type { Container } from './containers.ts'
 import { type Peer, type Port, passes } from './oracle.ts'

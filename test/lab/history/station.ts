@@ -6,7 +6,7 @@ import { createServer, Socket } from 'node:net'
 import { networkInterfaces } from 'node:os'
 import { inNamespace } from '../../../datapath/linux/namespace.ts'
 import { lookUp } from '../dns-upstream.ts'
-import { bindSocket, Talk } from '../sockets.ts'
+import { bindSocket, Talk } from '../traffic/sockets.ts'
 import type { Port } from './oracle.ts'
 
 export const web: Port = { number: 80, protocol: 'tcp' }

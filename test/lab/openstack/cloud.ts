@@ -12,9 +12,9 @@ import { randomUUID } from 'node:crypto'
 import { cpSync } from 'node:fs'
 import { waitFor } from '../../wait.ts'
 import { Engine } from '../engine.ts'
-import type { EtcdCluster } from '../etcd-cluster.ts'
+import type { EtcdCluster } from '../etcd/etcd-cluster.ts'
 import { joinUnderlay, startStore, stopStore, underlayOf } from '../hosts.ts'
-import { commandsOf } from '../manual.ts'
+import { commandsOf } from '../install/manual.ts'
 import { Controller } from './controller.ts'
 import {
   metadataSecret,

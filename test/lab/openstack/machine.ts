@@ -7,7 +7,7 @@ import { namespace } from '../hosts.ts'
 import type { Cloud, Resource } from './cloud.ts'
 
 const relay = new URL('./relay-child.js', import.meta.url).pathname
-const sockets = new URL('../station-child.js', import.meta.url).pathname
+const sockets = new URL('../programs/station-child.js', import.meta.url).pathname
 
 /** Plugs or unplugs ports on a host as nova-compute does. Returns what nova logs. */
 export function nova(

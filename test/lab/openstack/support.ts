@@ -1,5 +1,5 @@
 /** The classification of Neutron's and Octavia's attributes, which the drivers, the manual and the tests share. */
-import { readProjectFile } from '../manual.ts'
+import { readProjectFile } from '../install/manual.ts'
 import type { Controller } from './controller.ts'
 
 export type Service = 'neutron' | 'octavia'

@@ -1,5 +1,5 @@
 /** Generated Compose applications that vary what real files vary. */
-import type { ComposeVersion } from '../compose.ts'
+import type { ComposeVersion } from '../docker/compose.ts'
 import { image } from '../engine.ts'
 import type { Random } from '../random.ts'
 import { lanResolver } from './world.ts'

@@ -1,6 +1,6 @@
 /** A generated application on the machine: its containers, and the traffic that they can have. */
-import { composePrograms } from '../compose.ts'
-import { shell } from '../daemon-dns.ts'
+import { composePrograms } from '../docker/compose.ts'
+import { shell } from '../docker/daemon-dns.ts'
 import { EngineError, hostAddress } from '../engine.ts'
 import { ports } from '../history/station.ts'
 import type { Random } from '../random.ts'

@@ -6,7 +6,7 @@ import { lookUp } from '../dns-upstream.ts'
 import type { Port } from '../history/oracle.ts'
 import { ports, Station } from '../history/station.ts'
 import type { Random } from '../random.ts'
-import { bindSocket } from '../sockets.ts'
+import { bindSocket } from '../traffic/sockets.ts'
 import { servers, srvNames, tlsNames } from './world.ts'
 
 const dockerResolver = '127.0.0.11'

@@ -1,6 +1,6 @@
 /** The round trip of a Compose project. */
 import type { PolicyInForce } from '../../../api/policy.ts'
-import type { ComposeVersion } from '../compose.ts'
+import type { ComposeVersion } from '../docker/compose.ts'
 import { EngineError } from '../engine.ts'
 import { randomOf } from '../random.ts'
 import { composeFile, generateApplication, observeFile } from './application.ts'

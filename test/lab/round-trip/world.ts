@@ -1,11 +1,11 @@
 /** The machine of the round-trip test, with mock servers on the Internet, on the LAN and on the host. */
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { dirname } from 'node:path'
-import { shell, useUpstream } from '../daemon-dns.ts'
 import { hostNamespaceOf, MockUpstream } from '../dns-upstream.ts'
+import { shell, useUpstream } from '../docker/daemon-dns.ts'
 import { Engine, hostAddress, outsideAddress } from '../engine.ts'
 import { Station } from '../history/station.ts'
-import { TlsSites } from '../tls-sites.ts'
+import { TlsSites } from '../traffic/tls-sites.ts'
 
 const cdnAddress = '44.1.0.7'
 export const tlsNames = ['a.cdn.example', 'b.cdn.example', 'c.cdn.example']

@@ -1,7 +1,7 @@
 /** A VLAN interface of the host as a port. It runs in a guest, because some kernels lack 802.1Q. */
 import test from 'ava'
+import { portrait } from '../../lab/docker/portrait.ts'
 import { Engine } from '../../lab/engine.ts'
-import { portrait } from '../../lab/portrait.ts'
 
 /** The station `tagged` is behind the VLAN interface trunk.7, and `plain` behind the interface cable. */
 const setUp = `for name in tagged plain; do ip netns add $name; done

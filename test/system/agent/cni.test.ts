@@ -6,7 +6,7 @@
 import { readFileSync } from 'node:fs'
 import { text } from 'node:stream/consumers'
 import test, { type ExecutionContext } from 'ava'
-import { captureDuring } from '../../lab/capture.ts'
+import { captureDuring } from '../../lab/docker/capture.ts'
 import { Engine, hostAddress, type Leftovers, outsideAddress } from '../../lab/engine.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'

@@ -2,8 +2,8 @@
 import test, { type ExecutionContext } from 'ava'
 import axe from 'axe-core'
 import type { Browser, Page } from 'playwright-core'
-import { openApplications } from '../../lab/applications.ts'
-import { openBrowser } from '../../lab/browser.ts'
+import { openApplications } from '../../lab/console/applications.ts'
+import { openBrowser } from '../../lab/console/browser.ts'
 import { eventually } from '../../wait.ts'
 
 let browser: Browser

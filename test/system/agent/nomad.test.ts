@@ -3,7 +3,7 @@ import test, { type ExecutionContext } from 'ava'
 import { downloaded } from '../../downloads/catalog.ts'
 import { fixture } from '../../fixture.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
-import { commandsOf } from '../../lab/manual.ts'
+import { commandsOf } from '../../lab/install/manual.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const page = 'docs/how-to/nomad.md'

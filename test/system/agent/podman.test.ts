@@ -3,7 +3,7 @@ import test from 'ava'
 import { downloaded } from '../../downloads/catalog.ts'
 import { fixture } from '../../fixture.ts'
 import { Engine, hostAddress, type Leftovers, outsideAddress } from '../../lab/engine.ts'
-import { examplesOf } from '../../lab/manual.ts'
+import { examplesOf } from '../../lab/install/manual.ts'
 import { eventually } from '../../wait.ts'
 
 const version = process.env.PODMAN_VERSION ?? '5'

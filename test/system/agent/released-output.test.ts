@@ -15,8 +15,8 @@ import {
 } from '../../compat/shape.ts'
 import { fixture } from '../../fixture.ts'
 import { must } from '../../lab/cluster/commands.ts'
+import { proxyDns, withPolicy } from '../../lab/docker/policy.ts'
 import { Engine, image, outsideAddress } from '../../lab/engine.ts'
-import { proxyDns, withPolicy } from '../../lab/policy.ts'
 import { eventually } from '../../wait.ts'
 
 const read = (release: NumberedRelease, name: string) =>

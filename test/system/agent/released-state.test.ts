@@ -12,7 +12,7 @@ import { fixtureOf, type NumberedRelease } from '../../compat/releases.ts'
 import { missingFrom, parseLines, shapeOf } from '../../compat/shape.ts'
 import { must } from '../../lab/cluster/commands.ts'
 import { Engine } from '../../lab/engine.ts'
-import { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { EtcdCluster } from '../../lab/etcd/etcd-cluster.ts'
 import { eventually } from '../../wait.ts'
 
 const release = '472bb45'

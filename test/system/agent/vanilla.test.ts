@@ -4,9 +4,9 @@
  */
 
 import test, { type ExecutionContext } from 'ava'
-import { startRouter } from '../../lab/bgp-world.ts'
+import { portrait } from '../../lab/docker/portrait.ts'
 import { Engine, image } from '../../lab/engine.ts'
-import { portrait } from '../../lab/portrait.ts'
+import { startRouter } from '../../lab/gateway/bgp-world.ts'
 import { eventually } from '../../wait.ts'
 
 let engine: Engine

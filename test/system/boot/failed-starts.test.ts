@@ -1,9 +1,14 @@
 /** Containers whose start has failed because the agent or its store was not there. */
 import test, { type ExecutionContext } from 'ava'
-import { builtPlugin } from '../../lab/built-plugin.ts'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
+import {
+  enablePlugin,
+  pluginName,
+  startPlugin,
+  useBareEngine,
+} from '../../lab/docker/plugin-machine.ts'
 import { type Engine, image } from '../../lab/engine.ts'
-import { enablePlugin, pluginName, startPlugin, useBareEngine } from '../../lab/plugin-machine.ts'
 import { eventually } from '../../wait.ts'
 
 /** Docker waits 15 seconds for a missing driver in each call. */

@@ -5,11 +5,11 @@
 import test, { type ExecutionContext } from 'ava'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { fixture } from '../../fixture.ts'
-import { shell, useUpstream } from '../../lab/daemon-dns.ts'
 import { MockUpstream } from '../../lab/dns-upstream.ts'
+import { shell, useUpstream } from '../../lab/docker/daemon-dns.ts'
 import { Engine } from '../../lab/engine.ts'
 import { duringJob, printedOptions } from '../../lab/round-trip/job.ts'
-import { TlsSites } from '../../lab/tls-sites.ts'
+import { TlsSites } from '../../lab/traffic/tls-sites.ts'
 import { type Program, path, programs, publishSamples } from './programs.ts'
 
 const [listed, unlisted] = ['listed.example.test', 'unlisted.other.test']

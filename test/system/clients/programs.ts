@@ -1,7 +1,7 @@
 /** The client programs, the content that each downloads, and the words in which each reports a failure. */
 import { execFileSync } from 'node:child_process'
 import { dirname } from 'node:path'
-import type { TlsSites } from '../../lab/tls-sites.ts'
+import type { TlsSites } from '../../lab/traffic/tls-sites.ts'
 
 /** A client program. */
 export interface Program {

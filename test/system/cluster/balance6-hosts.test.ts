@@ -1,7 +1,7 @@
 /** The load balancing suite with IPv6 on three hosts. */
 import test from 'ava'
-import { testBalance } from '../../lab/balance-suite.ts'
-import { openSpread } from '../../lab/spread.ts'
+import { openSpread } from '../../lab/hosts/spread.ts'
+import { testBalance } from '../../lab/suites/balance-suite.ts'
 
 testBalance(test, {
   datapath: 'ebpf',

@@ -3,9 +3,9 @@ import test from 'ava'
 import { must, obey, remedyIn } from '../../lab/cluster/commands.ts'
 import { type DockerCluster, startMachines } from '../../lab/cluster/docker-hosts.ts'
 import { onUnderlay, tokenIn } from '../../lab/cluster/state.ts'
-import { type ComposeVersion, composeWith } from '../../lab/compose.ts'
+import { type ComposeVersion, composeWith } from '../../lab/docker/compose.ts'
 import { type Engine, image } from '../../lab/engine.ts'
-import { examplesOf } from '../../lab/manual.ts'
+import { examplesOf } from '../../lab/install/manual.ts'
 import { eventually } from '../../wait.ts'
 
 let machines: DockerCluster | undefined

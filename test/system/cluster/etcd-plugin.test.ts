@@ -2,11 +2,11 @@
 import test from 'ava'
 import { numberedReleases } from '../../compat/releases.ts'
 import { downloaded } from '../../downloads/catalog.ts'
-import { builtPlugin } from '../../lab/built-plugin.ts'
 import { must, mustType, obey } from '../../lab/cluster/commands.ts'
 import { assertUnprivileged, etcdPid } from '../../lab/cluster/etcd.ts'
 import { clusterOf, problemsOf } from '../../lab/cluster/state.ts'
-import { pluginName, startPlugin, useBareEngine } from '../../lab/plugin-machine.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
+import { pluginName, startPlugin, useBareEngine } from '../../lab/docker/plugin-machine.ts'
 import { eventually } from '../../wait.ts'
 
 for (const release of numberedReleases)

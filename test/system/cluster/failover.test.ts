@@ -5,7 +5,7 @@ import { block, must, mustType, obey, outputOf, type } from '../../lab/cluster/c
 import { type DockerCluster, startMachines } from '../../lab/cluster/docker-hosts.ts'
 import { addressesOf, fetchPage, serve } from '../../lab/cluster/service.ts'
 import { form, problemsOf, settle, slowMs, waitForProblem } from '../../lab/cluster/state.ts'
-import { composeWith } from '../../lab/compose.ts'
+import { composeWith } from '../../lab/docker/compose.ts'
 import { type Engine, image } from '../../lab/engine.ts'
 import { underlayOf } from '../../lab/hosts.ts'
 import { eventually } from '../../wait.ts'

@@ -5,8 +5,7 @@
 import { readFileSync, statSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
 import { fixture } from '../../fixture.ts'
-import { peerOf, problemCodes, statusOf, waitForEncryption } from '../../lab/encryption.ts'
-import { Hosts, hostName, joinUnderlay, sh, storeAddress, underlayOf } from '../../lab/hosts.ts'
+import { peerOf, problemCodes, statusOf, waitForEncryption } from '../../lab/hosts/encryption.ts'
 import {
   answered,
   PingStream,
@@ -14,12 +13,13 @@ import {
   StationProcess,
   sendTcp,
   serveTcp,
-} from '../../lab/hosts-traffic.ts'
-import { addressOf, furnishHosts, stationOf } from '../../lab/hosts-world.ts'
-import { markerOptions, UnderlayCapture } from '../../lab/underlay-capture.ts'
+} from '../../lab/hosts/hosts-traffic.ts'
+import { addressOf, furnishHosts, stationOf } from '../../lab/hosts/hosts-world.ts'
+import { markerOptions, UnderlayCapture } from '../../lab/hosts/underlay-capture.ts'
+import { Hosts, hostName, joinUnderlay, sh, storeAddress, underlayOf } from '../../lab/hosts.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-const forgeChild = new URL('../../lab/forge-child.js', import.meta.url).pathname
+const forgeChild = new URL('../../lab/programs/forge-child.js', import.meta.url).pathname
 const stations = ['a', 'b', 'c'].map(stationOf)
 const [a = '', b = '', c = ''] = stations.map(addressOf)
 const streamOptions = ['-i', '0.1', ...markerOptions]

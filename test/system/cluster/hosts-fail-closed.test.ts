@@ -1,11 +1,11 @@
 /** A host that must encrypt beside one that does not. It runs on this machine's kernel, which may lack WireGuard. */
 import test from 'ava'
 import { hasWireGuard } from '../../../datapath/linux/wireguard.ts'
-import { problemCodes } from '../../lab/encryption.ts'
+import { problemCodes } from '../../lab/hosts/encryption.ts'
+import { answered, ping } from '../../lab/hosts/hosts-traffic.ts'
+import { addressOf, furnishHosts, stationOf } from '../../lab/hosts/hosts-world.ts'
+import { markerOptions, UnderlayCapture } from '../../lab/hosts/underlay-capture.ts'
 import { Hosts, underlayOf } from '../../lab/hosts.ts'
-import { answered, ping } from '../../lab/hosts-traffic.ts'
-import { addressOf, furnishHosts, stationOf } from '../../lab/hosts-world.ts'
-import { markerOptions, UnderlayCapture } from '../../lab/underlay-capture.ts'
 import { eventually } from '../../wait.ts'
 
 const [b = '', d = ''] = ['b', 'd'].map(stationOf).map(addressOf)

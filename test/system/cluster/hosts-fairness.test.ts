@@ -4,8 +4,8 @@
  *   target (host 1), beside, beside2 (host 2) ─ red ─ router ─ blue ─ routed, routed2 (host 2)
  */
 import test, { type ExecutionContext } from 'ava'
+import { sendTcp, serveTcp } from '../../lab/hosts/hosts-traffic.ts'
 import { Hosts } from '../../lab/hosts.ts'
-import { sendTcp, serveTcp } from '../../lab/hosts-traffic.ts'
 import { eventually } from '../../wait.ts'
 
 const limit = 100

@@ -4,10 +4,10 @@
  */
 import test from 'ava'
 import { isLong, seed } from '../../effort.ts'
-import { user } from '../../lab/etcd-secure.ts'
-import { FaultWorld } from '../../lab/fault-world.ts'
-import { Writers } from '../../lab/fault-writer.ts'
-import { hostFaults, outages } from '../../lab/host-faults.ts'
+import { user } from '../../lab/etcd/etcd-secure.ts'
+import { FaultWorld } from '../../lab/hosts/fault-world.ts'
+import { Writers } from '../../lab/hosts/fault-writer.ts'
+import { hostFaults, outages } from '../../lab/hosts/host-faults.ts'
 import { randomOf } from '../../lab/random.ts'
 import { eventually } from '../../wait.ts'
 

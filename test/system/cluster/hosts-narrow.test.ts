@@ -8,9 +8,9 @@
  */
 import test, { type ExecutionContext } from 'ava'
 import { fixture } from '../../fixture.ts'
+import { answered, ping, sendTcp, serveTcp } from '../../lab/hosts/hosts-traffic.ts'
+import { address6Of, addressOf, furnishHosts, type Station } from '../../lab/hosts/hosts-world.ts'
 import { Hosts, sh, underlayOf } from '../../lab/hosts.ts'
-import { answered, ping, sendTcp, serveTcp } from '../../lab/hosts-traffic.ts'
-import { address6Of, addressOf, furnishHosts, type Station } from '../../lab/hosts-world.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const mtu = 1450

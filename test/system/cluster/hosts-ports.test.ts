@@ -8,7 +8,7 @@ import test, { type ExecutionContext } from 'ava'
 import { EtcdClient } from '../../../topology/store/etcd/client.ts'
 import { isLong } from '../../effort.ts'
 import { Hosts } from '../../lab/hosts.ts'
-import { stationChild } from '../../lab/station.ts'
+import { stationChild } from '../../lab/stage/station.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const outside = '203.0.113.2'

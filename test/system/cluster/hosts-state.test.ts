@@ -6,9 +6,9 @@
  */
 
 import test, { type ExecutionContext } from 'ava'
+import { EchoStream } from '../../lab/hosts/hosts-traffic.ts'
 import { Hosts, hostName, sh } from '../../lab/hosts.ts'
-import { EchoStream } from '../../lab/hosts-traffic.ts'
-import { stationChild } from '../../lab/station.ts'
+import { stationChild } from '../../lab/stage/station.ts'
 
 const outside = '198.18.0.1'
 /** The source address of connections from the outside. */

@@ -1,8 +1,8 @@
 /** Two hosts on an IPv6 underlay with an MTU of 9000. */
 import test from 'ava'
+import { answered, ping, sendTcp, serveTcp } from '../../lab/hosts/hosts-traffic.ts'
+import { address6Of, addressOf, furnishHosts, type Station } from '../../lab/hosts/hosts-world.ts'
 import { Hosts } from '../../lab/hosts.ts'
-import { answered, ping, sendTcp, serveTcp } from '../../lab/hosts-traffic.ts'
-import { address6Of, addressOf, furnishHosts, type Station } from '../../lab/hosts-world.ts'
 
 /** 9000 less IPv6, UDP, VXLAN and the inner Ethernet header. */
 const mtu = 8930

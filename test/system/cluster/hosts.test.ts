@@ -2,7 +2,6 @@
 
 import test from 'ava'
 import { events } from '../../api/client.ts'
-import { Hosts, hostName, namespace, sh, underlayOf } from '../../lab/hosts.ts'
 import {
   answered,
   PingStream,
@@ -10,14 +9,21 @@ import {
   StationProcess,
   sendTcp,
   serveTcp,
-} from '../../lab/hosts-traffic.ts'
-import { address6Of, addressOf, furnishHosts, stationOf, stations } from '../../lab/hosts-world.ts'
-import { stationChild } from '../../lab/station.ts'
+} from '../../lab/hosts/hosts-traffic.ts'
+import {
+  address6Of,
+  addressOf,
+  furnishHosts,
+  stationOf,
+  stations,
+} from '../../lab/hosts/hosts-world.ts'
+import { Hosts, hostName, namespace, sh, underlayOf } from '../../lab/hosts.ts'
+import { stationChild } from '../../lab/stage/station.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const mtu = 1450
-const forgeChild = new URL('../../lab/forge-child.js', import.meta.url).pathname
+const forgeChild = new URL('../../lab/programs/forge-child.js', import.meta.url).pathname
 const group = '239.7.7.7'
 let hosts: Hosts
 

@@ -2,9 +2,9 @@
 import test from 'ava'
 import { makeMachines } from '../../lab/cluster/light-hosts.ts'
 import { onUnderlay, tokenIn } from '../../lab/cluster/state.ts'
-import { statusOf, waitForEncryption } from '../../lab/encryption.ts'
-import { answered } from '../../lab/hosts-traffic.ts'
-import { markerOptions, UnderlayCapture } from '../../lab/underlay-capture.ts'
+import { statusOf, waitForEncryption } from '../../lab/hosts/encryption.ts'
+import { answered } from '../../lab/hosts/hosts-traffic.ts'
+import { markerOptions, UnderlayCapture } from '../../lab/hosts/underlay-capture.ts'
 import { eventually } from '../../wait.ts'
 
 test('two hosts form an encrypted cluster with two commands, and bring their endpoints along', async (t) => {

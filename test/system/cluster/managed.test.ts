@@ -11,8 +11,8 @@ import {
 import { clusterOf, onUnderlay, settle, tokenIn } from '../../lab/cluster/state.ts'
 import type { Engine } from '../../lab/engine.ts'
 import { underlayOf } from '../../lab/hosts.ts'
-import { assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'
 import { timers } from '../../lab/timers.ts'
+import { assertEchoes, Sockets, type Talk } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
 
 const periods = { voterDown: 20_000, lease: 5_000 }

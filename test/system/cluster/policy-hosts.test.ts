@@ -1,6 +1,6 @@
 /** The firewall and NAT suite on three hosts. */
 import test from 'ava'
-import { testPolicy } from '../../lab/policy-suite.ts'
-import { openSpread } from '../../lab/spread.ts'
+import { openSpread } from '../../lab/hosts/spread.ts'
+import { testPolicy } from '../../lab/suites/policy-suite.ts'
 
 testPolicy(test, { datapath: 'ebpf', open: () => openSpread('ebpf') })

@@ -23,7 +23,7 @@ import { block, mustType, remedyIn, type } from '../../lab/cluster/commands.ts'
 import { closeMachines, type Machine, openMachines } from '../../lab/cluster/light-hosts.ts'
 import { clusterOf, settle } from '../../lab/cluster/state.ts'
 import { hostName, underlayOf } from '../../lab/hosts.ts'
-import { Sockets } from '../../lab/sockets.ts'
+import { Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const slowMs = 120_000

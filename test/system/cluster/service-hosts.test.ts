@@ -1,6 +1,6 @@
 /** The DHCP, MTU and QoS suite on three hosts. */
 import test from 'ava'
-import { testServices } from '../../lab/service-suite.ts'
-import { openSpread } from '../../lab/spread.ts'
+import { openSpread } from '../../lab/hosts/spread.ts'
+import { testServices } from '../../lab/suites/service-suite.ts'
 
 testServices(test, { datapath: 'ebpf', open: () => openSpread('ebpf'), meters: true })

@@ -1,6 +1,6 @@
 /** The IPv6 suite on three hosts. */
 import test from 'ava'
-import { testSix } from '../../lab/six-suite.ts'
-import { openSpread } from '../../lab/spread.ts'
+import { openSpread } from '../../lab/hosts/spread.ts'
+import { testSix } from '../../lab/suites/six-suite.ts'
 
 testSix(test, { datapath: 'ebpf', open: () => openSpread('ebpf') })

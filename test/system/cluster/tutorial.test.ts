@@ -8,7 +8,7 @@ import { type DockerCluster, killServices, startMachines } from '../../lab/clust
 import { settle, tokenIn } from '../../lab/cluster/state.ts'
 import { type Engine, image } from '../../lab/engine.ts'
 import { storeAddress } from '../../lab/hosts.ts'
-import { type Example, examplesOf, outputPattern } from '../../lab/manual.ts'
+import { type Example, examplesOf, outputPattern } from '../../lab/install/manual.ts'
 import { eventually } from '../../wait.ts'
 
 const cli = new URL('../../../bundle/cli.js', import.meta.url).pathname

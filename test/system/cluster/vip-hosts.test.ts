@@ -4,10 +4,10 @@
  */
 import { once } from 'node:events'
 import test from 'ava'
-import { balancerObjects } from '../../lab/balancer.ts'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { hostAddress, outsideAddress } from '../../lab/engine.ts'
-import { askDatagram, assertEchoes, Sockets } from '../../lab/sockets.ts'
+import { balancerObjects } from '../../lab/stage/balancer.ts'
+import { askDatagram, assertEchoes, Sockets } from '../../lab/traffic/sockets.ts'
 import { waitFor } from '../../wait.ts'
 
 const families = [4, 6] as const

@@ -1,5 +1,5 @@
 import test from 'ava'
-import { testBalance } from '../../lab/balance-suite.ts'
 import { Engine } from '../../lab/engine.ts'
+import { testBalance } from '../../lab/suites/balance-suite.ts'
 
 testBalance(test, { datapath: 'ebpf', open: () => Engine.open() })

@@ -8,14 +8,14 @@ import { NetlinkSocket } from '../../../datapath/linux/netlink.ts'
 import { openLinks, routeProtocol } from '../../../datapath/linux/rtnetlink.ts'
 import { interfaceIndex } from '../../../datapath/linux/syscall.ts'
 import { createKey } from '../../../packet/flow-key.ts'
-import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 import { captures, fromHex, hexOf } from '../../packet/captures.ts'
 import { eventually } from '../../wait.ts'
 
 const hello = fromHex(captures.udpHello)
 /** A MidoNet interface name, so that its program uses tcx if the kernel has it. */
 const own = 'mn0000000000a'
-const child = new URL('../../lab/datapath-child.js', import.meta.url).pathname
+const child = new URL('../../lab/programs/datapath-child.js', import.meta.url).pathname
 
 // Child processes are started by this thread, so they are in its network namespace.
 enterFreshNetwork()

@@ -16,8 +16,8 @@ import { testTcp } from '../../datapath/suite-tcp.ts'
 import { tcp, turned, udp } from '../../datapath/suite-track.ts'
 import { isLong, scaled, seed, soakMs } from '../../effort.ts'
 import fc from '../../fast-check.ts'
-import { stayOnOneCpu } from '../../lab/one-cpu.ts'
-import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+import { stayOnOneCpu } from '../../lab/datapath/one-cpu.ts'
+import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 import { fromHex } from '../../packet/captures.ts'
 
 const numRuns = scaled(100)

@@ -28,7 +28,7 @@ import {
 } from '../../datapath/suite-track.ts'
 import { scaled, seed } from '../../effort.ts'
 import fc from '../../fast-check.ts'
-import { enterFreshNetwork, type TapFrame, TapPort } from '../../lab/tap-port.ts'
+import { enterFreshNetwork, type TapFrame, TapPort } from '../../lab/datapath/tap-port.ts'
 import { anyAction, anySoundFrame, mutated } from '../../packet/arbitrary.ts'
 import { captures, fromHex, hexOf } from '../../packet/captures.ts'
 

@@ -10,7 +10,7 @@ import { testHostileIngress } from '../../isolation/policy-ingress.ts'
 import { testHostileTls } from '../../isolation/policy-tls.ts'
 import { testPrepared } from '../../isolation/prepared.ts'
 import { interfaces, testIsolation } from '../../isolation/suite.ts'
-import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 
 enterFreshNetwork()
 const taps = interfaces.map((name) => new TapPort(name))

@@ -19,7 +19,7 @@ import { openLinks, routeProtocol } from '../../../datapath/linux/rtnetlink.ts'
 import { settingFile } from '../../../datapath/linux/sysctl.ts'
 import { ensureClsact, findFilter, removeFilter, setFilter } from '../../../datapath/linux/tc.ts'
 import { parseIpv6 } from '../../../packet/address.ts'
-import { enterFreshNetwork } from '../../lab/tap-port.ts'
+import { enterFreshNetwork } from '../../lab/datapath/tap-port.ts'
 
 enterFreshNetwork()
 const links = openLinks()

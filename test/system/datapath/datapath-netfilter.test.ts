@@ -15,8 +15,8 @@ import { Peers, type SegmentKind, type Way } from '../../datapath/segment.ts'
 import { type Ends, TrackedNet, turned } from '../../datapath/suite-track.ts'
 import { scaled, seed } from '../../effort.ts'
 import fc from '../../fast-check.ts'
-import { routeThroughNetfilter } from '../../lab/netfilter-router.ts'
-import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+import { routeThroughNetfilter } from '../../lab/datapath/netfilter-router.ts'
+import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 import { frame } from '../../packet/frame.ts'
 
 enterFreshNetwork()

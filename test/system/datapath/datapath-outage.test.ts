@@ -8,7 +8,7 @@ import type { World } from '../../datapath/net.ts'
 import { Peers } from '../../datapath/segment.ts'
 import { CtNet } from '../../datapath/suite-ct.ts'
 import { TrackedNet, tcp, udp } from '../../datapath/suite-track.ts'
-import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 
 const there = { src: '10.0.0.1', dst: '10.0.0.2', srcPort: 40_000, dstPort: 443 }
 

@@ -10,8 +10,8 @@ import { Programs, raiseMemoryLimit } from '../../../datapath/ebpf/load.ts'
 import { createMaps } from '../../../datapath/ebpf/maps.ts'
 import { createKey } from '../../../packet/flow-key.ts'
 import { exact } from '../../datapath/net.ts'
-import { stayOnOneCpu } from '../../lab/one-cpu.ts'
-import { enterFreshNetwork } from '../../lab/tap-port.ts'
+import { stayOnOneCpu } from '../../lab/datapath/one-cpu.ts'
+import { enterFreshNetwork } from '../../lab/datapath/tap-port.ts'
 import { captures, fromHex } from '../../packet/captures.ts'
 
 // A program that is run by hand sees its packet come from the loopback interface.

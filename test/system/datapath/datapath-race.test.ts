@@ -5,7 +5,7 @@ import { connectionFlags } from '../../../packet/connection-life.ts'
 import type { World } from '../../datapath/net.ts'
 import { Peers } from '../../datapath/segment.ts'
 import { TrackedNet } from '../../datapath/suite-track.ts'
-import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 
 const count = 20_000
 

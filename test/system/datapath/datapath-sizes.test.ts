@@ -8,7 +8,7 @@ import { NetlinkSocket } from '../../../datapath/linux/netlink.ts'
 import { listLinks, routeProtocol } from '../../../datapath/linux/rtnetlink.ts'
 import { createKey } from '../../../packet/flow-key.ts'
 import { TrackedNet, udp } from '../../datapath/suite-track.ts'
-import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 
 enterFreshNetwork()
 const taps = ['mda', 'mdb', 'mdc'].map((name) => new TapPort(name))

@@ -13,7 +13,7 @@ import {
 } from '../../../datapath/linux/rtnetlink.ts'
 import { check, interfaceIndex } from '../../../datapath/linux/syscall.ts'
 import { ensureClsact, findFilter, setFilter } from '../../../datapath/linux/tc.ts'
-import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 
 enterFreshNetwork()
 const index = interfaceIndex(new TapPort('port').name)

@@ -12,7 +12,7 @@ import {
 import { NetlinkSocket } from '../../../datapath/linux/netlink.ts'
 import { monitorRuleset } from '../../../datapath/linux/nftables-monitor.ts'
 import { openLinks } from '../../../datapath/linux/rtnetlink.ts'
-import { enterFreshNetwork } from '../../lab/tap-port.ts'
+import { enterFreshNetwork } from '../../lab/datapath/tap-port.ts'
 import { eventually } from '../../wait.ts'
 
 function ip(...commands: readonly string[]): void {

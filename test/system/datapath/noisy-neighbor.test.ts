@@ -13,7 +13,7 @@ import { addApplication } from '../../isolation/applications.ts'
 import { ethernet, ip, tcp, udp } from '../../isolation/frames.ts'
 import { endpointAt, outside, Site } from '../../isolation/site.ts'
 import { far, frameOf, manySubnets, Talk } from '../../isolation/talk.ts'
-import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 
 const noisy = endpointAt(1, 2)
 const [app, db] = [endpointAt(2, 2), endpointAt(2, 3)]

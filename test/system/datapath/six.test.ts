@@ -1,5 +1,5 @@
 import test from 'ava'
 import { Engine } from '../../lab/engine.ts'
-import { testSix } from '../../lab/six-suite.ts'
+import { testSix } from '../../lab/suites/six-suite.ts'
 
 testSix(test, { datapath: 'ebpf', open: () => Engine.open() })

@@ -8,6 +8,12 @@ import { limits as listenerLimits } from '../../../policy/dns/listener.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { fixture } from '../../fixture.ts'
 import {
+  hostNamespaceOf,
+  type LookUpOptions,
+  lookUp,
+  setResolvers,
+} from '../../lab/dns-upstream.ts'
+import {
   createUpstream,
   doctorsLine,
   loopback,
@@ -16,15 +22,9 @@ import {
   shell,
   startEngine,
   withProxy,
-} from '../../lab/daemon-dns.ts'
-import {
-  hostNamespaceOf,
-  type LookUpOptions,
-  lookUp,
-  setResolvers,
-} from '../../lab/dns-upstream.ts'
+} from '../../lab/docker/daemon-dns.ts'
 import { type Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
-import { bindDatagrams, bindSocket } from '../../lab/sockets.ts'
+import { bindDatagrams, bindSocket } from '../../lab/traffic/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const upstream = createUpstream()

@@ -1,10 +1,10 @@
 /** The DNS forwarder in the managed plugin, which cannot read the settings of dockerd. */
 import test from 'ava'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
-import { builtPlugin } from '../../lab/built-plugin.ts'
-import { createUpstream, problemCodes, resolves, useUpstream } from '../../lab/daemon-dns.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
+import { createUpstream, problemCodes, resolves, useUpstream } from '../../lab/docker/daemon-dns.ts'
+import { enablePlugin, pluginName, startPlugin } from '../../lab/docker/plugin-machine.ts'
 import { Engine } from '../../lab/engine.ts'
-import { enablePlugin, pluginName, startPlugin } from '../../lab/plugin-machine.ts'
 import { eventually } from '../../wait.ts'
 
 test('the plugin reports that it needs its setting, and then forwards', async (t) => {

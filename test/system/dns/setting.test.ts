@@ -2,6 +2,7 @@
 import test, { type ExecutionContext } from 'ava'
 import { dnsForwarderLink } from '../../../gateway/host/nftables.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
+import { lookUp } from '../../lab/dns-upstream.ts'
 import {
   createUpstream,
   daemonFlags,
@@ -13,8 +14,7 @@ import {
   useUpstream,
   withProxy,
   writeSettings,
-} from '../../lab/daemon-dns.ts'
-import { lookUp } from '../../lab/dns-upstream.ts'
+} from '../../lab/docker/daemon-dns.ts'
 import { type Engine, image, outsideAddress } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 

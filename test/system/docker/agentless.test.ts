@@ -8,8 +8,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { isLong } from '../../effort.ts'
 import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
-import { askDatagram, assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'
 import { timers } from '../../lab/timers.ts'
+import { askDatagram, assertEchoes, Sockets, type Talk } from '../../lab/traffic/sockets.ts'
 import { waitFor } from '../../wait.ts'
 
 const sizes = isLong ? { containers: 50, silenceMs: 600_000 } : { containers: 10, silenceMs: 3_000 }

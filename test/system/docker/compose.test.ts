@@ -2,9 +2,16 @@
 import { join } from 'node:path'
 import { project } from '../../../packaging/project.ts'
 import { isLong } from '../../effort.ts'
-import { composePrograms } from '../../lab/compose.ts'
+import { composePrograms } from '../../lab/docker/compose.ts'
+import {
+  cli,
+  engine,
+  fetchFrom,
+  listening,
+  tryFrom,
+  withSetup,
+} from '../../lab/docker/shared-engine.ts'
 import { hostAddress, image } from '../../lab/engine.ts'
-import { cli, engine, fetchFrom, listening, tryFrom, withSetup } from '../../lab/shared-engine.ts'
 
 const scenario = withSetup(async () => {
   await cli(

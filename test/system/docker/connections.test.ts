@@ -7,7 +7,7 @@ import test, { type ExecutionContext } from 'ava'
 import { command, makeGroup, pairTo, start } from '../../bench/connection-pairs.ts'
 import { isLong } from '../../effort.ts'
 import { Engine, outsideAddress } from '../../lab/engine.ts'
-import { Sockets } from '../../lab/sockets.ts'
+import { Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
 
 const load = new URL('../../bench/connection-load.js', import.meta.url).pathname

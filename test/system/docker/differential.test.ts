@@ -10,14 +10,19 @@ import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import type { PathResponse } from '../../../trace/between.ts'
 import type { FlowLine } from '../../../traffic/history/history.ts'
 import { seed } from '../../effort.ts'
-import { Arrivals } from '../../lab/arrivals.ts'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
-import { type Container, createSetup, records, type Setup } from '../../lab/differential-setup.ts'
 import { hostNamespaceOf, lookUp, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
+import {
+  type Container,
+  createSetup,
+  records,
+  type Setup,
+} from '../../lab/docker/differential-setup.ts'
 import { type Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { underlayOf } from '../../lab/hosts.ts'
 import { type Random, randomOf } from '../../lab/random.ts'
-import { ports, Responder } from '../../lab/responder.ts'
+import { Arrivals } from '../../lab/traffic/arrivals.ts'
+import { ports, Responder } from '../../lab/traffic/responder.ts'
 import { waitFor } from '../../wait.ts'
 
 const size = { containers: 11, pairs: 2_000 }

@@ -4,10 +4,17 @@
  */
 import test from 'ava'
 import { fixture } from '../../fixture.ts'
-import { isDifference, outputOf, readDifferences } from '../../lab/docker-alike.ts'
-import { firewall, hostSoftware, life, out, published, wishes } from '../../lab/docker-alike-far.ts'
-import { host, near, view } from '../../lab/docker-alike-near.ts'
-import { AlikeWorld, sides } from '../../lab/docker-alike-world.ts'
+import { isDifference, outputOf, readDifferences } from '../../lab/docker/docker-alike.ts'
+import {
+  firewall,
+  hostSoftware,
+  life,
+  out,
+  published,
+  wishes,
+} from '../../lab/docker/docker-alike-far.ts'
+import { host, near, view } from '../../lab/docker/docker-alike-near.ts'
+import { AlikeWorld, sides } from '../../lab/docker/docker-alike-world.ts'
 import { Engine } from '../../lab/engine.ts'
 
 const groups = {

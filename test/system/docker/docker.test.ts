@@ -1,5 +1,5 @@
 /** The behavior that Docker users see, with a real Docker Engine and the real datapath. */
-import { hostAddress, image, outsideAddress } from '../../lab/engine.ts'
+
 import {
   engine,
   fetchFrom,
@@ -12,7 +12,8 @@ import {
   tryFrom,
   webServer,
   withSetup,
-} from '../../lab/shared-engine.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 const scenario = withSetup(async () => {

@@ -2,7 +2,7 @@
  * Source addresses between a host and its containers, and the effect of an administrator's firewall. Each
  * test compares a MidoNet network with Docker's bridge on the same engine.
  */
-import { hostAddress, outsideAddress } from '../../lab/engine.ts'
+
 import {
   cli,
   engine,
@@ -17,7 +17,8 @@ import {
   tryFrom,
   withSetup,
   witness,
-} from '../../lab/shared-engine.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { waitForPasses } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 

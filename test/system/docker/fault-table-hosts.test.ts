@@ -2,7 +2,7 @@
 import test from 'ava'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import type { Engine } from '../../lab/engine.ts'
-import { type Fault, type Probe, runFault } from '../../lab/fault-table.ts'
+import { type Fault, type Probe, runFault } from '../../lab/hosts/fault-table.ts'
 
 let cluster: DockerCluster
 let engines: readonly Engine[] = []

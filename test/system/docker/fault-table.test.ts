@@ -9,7 +9,7 @@ import type { Status } from '../../../diagnostics/status/status.ts'
 import { post } from '../../driver/agent.ts'
 import { isLong } from '../../effort.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
-import { type Fault, type Probe, runFault, shell } from '../../lab/fault-table.ts'
+import { type Fault, type Probe, runFault, shell } from '../../lab/hosts/fault-table.ts'
 import { timers } from '../../lab/timers.ts'
 
 const [web, vip] = ['10.1.0.10', '203.0.113.7']
@@ -33,7 +33,7 @@ test.before(async () => {
   engine = await Engine.start([], {
     MIDONET_STORE: `leveldb:${store}`,
     MIDONET_PORT_CONNECTION_LIMIT: String(connectionLimit),
-    NODE_OPTIONS: `--import ${new URL('../../lab/worker-killer.js', import.meta.url).href}`,
+    NODE_OPTIONS: `--import ${new URL('../../lab/programs/worker-killer.js', import.meta.url).href}`,
     ...(!isLong && timers({ reconcile: 1_000, confirm: 500, grace: 2_000, gatewayCheck: 500 })),
   })
   const create = 'network create -d midonet -o org.midonet.router=site --subnet'
@@ -200,7 +200,7 @@ const repaired: readonly Fault[] = [
     breaks: peer,
     inject: async () =>
       sh(
-        `${process.execPath} ${new URL('../../lab/detach-child.js', import.meta.url).pathname} ${linkOf('client')}`,
+        `${process.execPath} ${new URL('../../lab/programs/detach-child.js', import.meta.url).pathname} ${linkOf('client')}`,
       ),
     repair: /eBPF program attached again/,
     isQuick: true,

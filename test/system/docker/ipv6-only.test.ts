@@ -1,5 +1,5 @@
 /** Networks without IPv4, and a gateway for each address family. Both need Docker 28 or later. */
-import { hostAddress } from '../../lab/engine.ts'
+
 import {
   engine,
   fetchFrom,
@@ -9,7 +9,8 @@ import {
   shell,
   webServer,
   withSetup,
-} from '../../lab/shared-engine.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 const scenario = withSetup(async () => {

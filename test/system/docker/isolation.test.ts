@@ -1,5 +1,5 @@
 /** Isolation as far as it depends on Docker and on the host's rules. test/isolation has the datapath's part. */
-import { hostAddress } from '../../lab/engine.ts'
+
 import {
   cli,
   engine,
@@ -10,7 +10,8 @@ import {
   tryFrom,
   webServer,
   withSetup,
-} from '../../lab/shared-engine.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 const label = 'org.midonet.security-groups=closed'

@@ -4,7 +4,7 @@ import { against, type Job } from '../../runner/job.ts'
 
 const filesOf = (...names: string[]) => names.map((name) => `system/docker/${name}`)
 
-/** A job whose files share one Engine; see `lab/shared-engine.ts`. */
+/** A job whose files share one Engine; see `lab/docker/shared-engine.ts`. */
 const bundle = (...names: string[]) => ({ files: filesOf(...names), isBundled: true })
 
 export const jobs: readonly Job[] = [

@@ -1,7 +1,7 @@
 /** Docker starts containers with a restart policy before it answers requests, so their labels come late. */
 import test from 'ava'
+import { cli, engine, network, startScript, webServer } from '../../lab/docker/shared-engine.ts'
 import { hostAddress } from '../../lab/engine.ts'
-import { cli, engine, network, startScript, webServer } from '../../lab/shared-engine.ts'
 import { eventually } from '../../wait.ts'
 
 test.serial('a labelled container is never reached while Docker starts', async (t) => {

@@ -5,10 +5,10 @@ import { createInterface } from 'node:readline'
 import test, { type ExecutionContext } from 'ava'
 import { fixture } from '../../fixture.ts'
 import { lookUp } from '../../lab/dns-upstream.ts'
-import type { Fault } from '../../lab/docker-relay.ts'
+import { countArrivals, proxyDns } from '../../lab/docker/policy.ts'
+import { cli, engine, network, startScript } from '../../lab/docker/shared-engine.ts'
 import { image, outsideAddress } from '../../lab/engine.ts'
-import { countArrivals, proxyDns } from '../../lab/policy.ts'
-import { cli, engine, network, startScript } from '../../lab/shared-engine.ts'
+import type { Fault } from '../../lab/programs/docker-relay.ts'
 import { eventually } from '../../wait.ts'
 
 const label = 'org.midonet.security-groups=web'
@@ -19,7 +19,7 @@ const codes = async () => (await engine.status()).problemDetails?.map(({ code })
 
 /** Restarts the agent behind the relay. The group `web` accepts port 80, and so denies port 81. */
 const relay = fixture(async () => {
-  const program = new URL('../../lab/docker-relay.js', import.meta.url).pathname
+  const program = new URL('../../lab/programs/docker-relay.js', import.meta.url).pathname
   const child = engine.spawn(process.execPath, program, '/run/relay.sock')
   const lines = createInterface(child.stdout ?? process.stdin)
   await once(lines, 'line')

@@ -1,5 +1,5 @@
 /** Containers and networks that come and go while users' objects refer to them, and their bandwidth limits. */
-import { hostAddress, image } from '../../lab/engine.ts'
+
 import {
   cli,
   engine,
@@ -10,7 +10,8 @@ import {
   shell,
   webServer,
   withSetup,
-} from '../../lab/shared-engine.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress, image } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 const scenario = withSetup(async () => {})

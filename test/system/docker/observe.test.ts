@@ -1,6 +1,5 @@
 /** `midonet events` and `midonet capture` with real containers. */
-import { captureDuring, midonetCommand } from '../../lab/capture.ts'
-import { hostAddress, outsideAddress } from '../../lab/engine.ts'
+import { captureDuring, midonetCommand } from '../../lab/docker/capture.ts'
 import {
   cli,
   engine,
@@ -9,7 +8,8 @@ import {
   shell,
   webServer,
   withSetup,
-} from '../../lab/shared-engine.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 const scenario = withSetup(async () => {})

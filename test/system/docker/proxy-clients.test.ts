@@ -2,11 +2,11 @@
 import { execFileSync } from 'node:child_process'
 import { createInterface } from 'node:readline'
 import test from 'ava'
-import { useBareEngine } from '../../lab/plugin-machine.ts'
-import { inside } from '../../lab/plugin-traffic.ts'
+import { useBareEngine } from '../../lab/docker/plugin-machine.ts'
+import { inside } from '../../lab/docker/plugin-traffic.ts'
 import { eventually } from '../../wait.ts'
 
-const program = new URL('../../../../test/lab/held-clients.py', import.meta.url).pathname
+const program = new URL('../../../../test/lab/programs/held-clients.py', import.meta.url).pathname
 
 test.serial(
   'the proxy holds as many clients as its descriptors allow, and the agent keeps working',

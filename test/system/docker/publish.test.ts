@@ -1,5 +1,5 @@
 /** Published ports next to those of Docker's own networks, and over IPv6. */
-import { hostAddress, image } from '../../lab/engine.ts'
+
 import {
   cli,
   engine,
@@ -13,7 +13,8 @@ import {
   webServer,
   withSetup,
   witness,
-} from '../../lab/shared-engine.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress, image } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 const scenario = withSetup(async () => {

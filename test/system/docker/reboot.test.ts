@@ -6,7 +6,6 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { scaled } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
-import { hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import {
   cli,
   engine,
@@ -15,8 +14,9 @@ import {
   startScript,
   tryFrom,
   webServer,
-} from '../../lab/shared-engine.ts'
-import { Sockets } from '../../lab/sockets.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress, image, outsideAddress } from '../../lab/engine.ts'
+import { Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const bootMs = 120_000

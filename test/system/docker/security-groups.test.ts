@@ -1,6 +1,5 @@
 /** Security groups of containers, given by a driver option or by a label. */
 import type { ExecutionContext } from 'ava'
-import { hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import {
   cli,
   engine,
@@ -11,7 +10,8 @@ import {
   tryFrom,
   withSetup,
   witness,
-} from '../../lab/shared-engine.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 const scenario = withSetup(async () => {

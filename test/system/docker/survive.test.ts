@@ -8,8 +8,8 @@ import test, { type ExecutionContext } from 'ava'
 import { isHoldChain } from '../../../topology/generated.ts'
 import { isLong } from '../../effort.ts'
 import { Engine, image, type Leftovers, outsideAddress } from '../../lab/engine.ts'
-import { Sockets } from '../../lab/sockets.ts'
 import { timers } from '../../lab/timers.ts'
+import { Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const sizes = isLong

@@ -3,7 +3,6 @@
  * Docker Engine and the real datapath.
  */
 import type { ExecutionContext } from 'ava'
-import { hostAddress, outsideAddress } from '../../lab/engine.ts'
 import {
   engine,
   fetchFrom,
@@ -14,8 +13,9 @@ import {
   tryFrom,
   withSetup,
   witness,
-} from '../../lab/shared-engine.ts'
-import { askDatagram, Sockets } from '../../lab/sockets.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress, outsideAddress } from '../../lab/engine.ts'
+import { askDatagram, Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
 
 const subnet = '10.1.0.0/24'

@@ -1,11 +1,11 @@
 /** The upgrade of a host that uses the fast path, which version 0.2.0 has removed. */
 import test from 'ava'
 import { releasedProgram } from '../../downloads/catalog.ts'
+import { useBareEngine } from '../../lab/docker/plugin-machine.ts'
+import { assertNoLoss, startPings } from '../../lab/docker/plugin-traffic.ts'
 import { type Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
-import { useBareEngine } from '../../lab/plugin-machine.ts'
-import { assertNoLoss, startPings } from '../../lab/plugin-traffic.ts'
-import { assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'
 import { waitForPasses } from '../../lab/timers.ts'
+import { assertEchoes, Sockets, type Talk } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
 
 /** Returns the interface and direction of each filter of the fast path. */

@@ -2,17 +2,17 @@
 import test, { type ExecutionContext } from 'ava'
 import { numberedReleases } from '../../compat/releases.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
-import { balancerObjects } from '../../lab/balancer.ts'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
-import { hostAddress } from '../../lab/engine.ts'
-import type { Pings } from '../../lab/pings.ts'
 import {
   assertNoLoss,
   type Connection,
   openConnection,
   startPings,
-} from '../../lab/plugin-traffic.ts'
-import { Sockets, type Talk } from '../../lab/sockets.ts'
+} from '../../lab/docker/plugin-traffic.ts'
+import { hostAddress } from '../../lab/engine.ts'
+import { balancerObjects } from '../../lab/stage/balancer.ts'
+import type { Pings } from '../../lab/traffic/pings.ts'
+import { Sockets, type Talk } from '../../lab/traffic/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 for (const release of ['472bb45', ...numberedReleases] as const)

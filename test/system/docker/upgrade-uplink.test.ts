@@ -2,9 +2,9 @@
 import test from 'ava'
 import { numberedReleases } from '../../compat/releases.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
+import { useBareEngine } from '../../lab/docker/plugin-machine.ts'
+import { assertNoLoss, startPings } from '../../lab/docker/plugin-traffic.ts'
 import { outsideAddress } from '../../lab/engine.ts'
-import { useBareEngine } from '../../lab/plugin-machine.ts'
-import { assertNoLoss, startPings } from '../../lab/plugin-traffic.ts'
 import { waitForPasses } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 

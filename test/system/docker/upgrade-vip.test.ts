@@ -1,11 +1,11 @@
 /** Load balancers between this version and 0.2.0, which has other zones and cannot read `host.balances`. */
 import test from 'ava'
 import { releasedProgram } from '../../downloads/catalog.ts'
-import { balancerObjects } from '../../lab/balancer.ts'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
+import { useBareEngine } from '../../lab/docker/plugin-machine.ts'
 import { hostAddress } from '../../lab/engine.ts'
-import { useBareEngine } from '../../lab/plugin-machine.ts'
-import { assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'
+import { balancerObjects } from '../../lab/stage/balancer.ts'
+import { assertEchoes, Sockets, type Talk } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
 
 const vip = '10.1.0.100'

@@ -7,8 +7,8 @@ import type { Release } from '../../compat/releases.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
 import { fixture } from '../../fixture.ts'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
+import { assertNoLoss, openConnection, startPings } from '../../lab/docker/plugin-traffic.ts'
 import { type Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
-import { assertNoLoss, openConnection, startPings } from '../../lab/plugin-traffic.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const versions: readonly Release[] = ['472bb45', '544a776', '472bb45']

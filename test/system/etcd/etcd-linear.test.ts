@@ -10,8 +10,8 @@ import { releaseAddress, requestAddress, requestPool } from '../../../topology/i
 import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
 import type { EtcdStore } from '../../../topology/store/etcd/store.ts'
 import { seed } from '../../effort.ts'
-import { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { clusterFaults } from '../../lab/etcd-faults.ts'
+import { EtcdCluster } from '../../lab/etcd/etcd-cluster.ts'
+import { clusterFaults } from '../../lab/etcd/etcd-faults.ts'
 import { randomOf } from '../../lab/random.ts'
 import {
   checkHistory,

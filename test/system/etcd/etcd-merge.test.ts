@@ -5,7 +5,7 @@ import { networkCalls } from '../../../driver/plugin/network-driver.ts'
 import { openMemoryStore } from '../../../topology/store/memory.ts'
 import { openStore } from '../../../topology/store/open.ts'
 import { contents, contextOn, dockerId, endpointBody, networkBody } from '../../driver/agent.ts'
-import { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { EtcdCluster } from '../../lab/etcd/etcd-cluster.ts'
 
 /** Returns a topology with 200 containers that have policies, and a chain of `rules` rules. */
 async function topologyOf(index: number, rules: number) {

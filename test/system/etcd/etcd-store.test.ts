@@ -2,7 +2,7 @@
 import test from 'ava'
 import { learnedMacId } from '../../../topology/learned.ts'
 import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
-import { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { EtcdCluster } from '../../lab/etcd/etcd-cluster.ts'
 import { bridgePort } from '../../topology/fixture.ts'
 import { storeCases } from '../../topology/store-suite.ts'
 

@@ -6,8 +6,8 @@ import test, { type ExecutionContext } from 'ava'
 import { formatProblem } from '../../../problems/index.ts'
 import { EtcdClient } from '../../../topology/store/etcd/client.ts'
 import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
-import { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { issueClient, user } from '../../lab/etcd-secure.ts'
+import { EtcdCluster } from '../../lab/etcd/etcd-cluster.ts'
+import { issueClient, user } from '../../lab/etcd/etcd-secure.ts'
 import { eventually } from '../../wait.ts'
 
 const deprecations: string[] = []

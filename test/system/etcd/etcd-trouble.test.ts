@@ -13,8 +13,8 @@ import { importToEtcd } from '../../../topology/store/etcd/import.ts'
 import { type EtcdSettings, openEtcdStore } from '../../../topology/store/etcd/open.ts'
 import type { EtcdStore } from '../../../topology/store/etcd/store.ts'
 import { remedyIn } from '../../lab/cluster/commands.ts'
-import { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { exhaustQuota, hugeGroup, smallQuota } from '../../lab/etcd-load.ts'
+import { EtcdCluster } from '../../lab/etcd/etcd-cluster.ts'
+import { exhaustQuota, hugeGroup, smallQuota } from '../../lab/etcd/etcd-load.ts'
 import { eventually } from '../../wait.ts'
 
 /** Starts a single-member etcd and opens a store on it. */

@@ -13,10 +13,15 @@ import {
   signalFrr,
   waitForGateways,
   world,
-} from '../../lab/bgp-gateways.ts'
-import { closingNotification, droppedSessions, learnedBy, statusOf } from '../../lab/bgp-world.ts'
+} from '../../lab/gateway/bgp-gateways.ts'
+import {
+  closingNotification,
+  droppedSessions,
+  learnedBy,
+  statusOf,
+} from '../../lab/gateway/bgp-world.ts'
 import { type Hosts, hostName } from '../../lab/hosts.ts'
-import { assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'
+import { assertEchoes, Sockets, type Talk } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
 
 /** The probability that a single gateway gets all of these connections is 2^-23. */

@@ -5,7 +5,7 @@
  *   a (host 1) ─ red ─ east (AS 100) ── transit ── west (AS 200) ─ blue ─ b (host 2)
  */
 import test, { type ExecutionContext } from 'ava'
-import { learnedBy, sessionsOf, statusOf } from '../../lab/bgp-world.ts'
+import { learnedBy, sessionsOf, statusOf } from '../../lab/gateway/bgp-world.ts'
 import { Hosts } from '../../lab/hosts.ts'
 import { eventually, waitFor } from '../../wait.ts'
 

@@ -10,6 +10,7 @@ import { text } from 'node:stream/consumers'
 import test, { type ExecutionContext } from 'ava'
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
+import { Engine } from '../../lab/engine.ts'
 import {
   closingNotification,
   droppedSessions,
@@ -20,12 +21,11 @@ import {
   startRouters,
   statusOf,
   vtysh,
-} from '../../lab/bgp-world.ts'
-import { Engine } from '../../lab/engine.ts'
-import { frrDir, prepareFrr } from '../../lab/release.ts'
-import { assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'
+} from '../../lab/gateway/bgp-world.ts'
+import { frrDir, prepareFrr } from '../../lab/install/release.ts'
+import { ping } from '../../lab/stage/station.ts'
 import { Stage } from '../../lab/stage.ts'
-import { ping } from '../../lab/station.ts'
+import { assertEchoes, Sockets, type Talk } from '../../lab/traffic/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const cli = new URL('../../../bundle/cli.js', import.meta.url).pathname

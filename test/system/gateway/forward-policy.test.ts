@@ -26,7 +26,7 @@ test("MidoNet's policy blocks neither a new bridge of Docker nor any after a cle
   }
   await sh(`echo 0 >/proc/sys/net/ipv4/ip_forward
     nft 'add table ip docker-bridges; add map ip docker-bridges filter-forward-in-jumps { type ifname : verdict; }'`)
-  const script = new URL('../../lab/gateway-host.js', import.meta.url).pathname
+  const script = new URL('../../lab/programs/gateway-host.js', import.meta.url).pathname
   const { stdin, stdout } = machine.spawn(process.execPath, script)
   if (stdin === null || stdout === null) return t.fail('the gateway has no pipes')
   const responses = createInterface({ input: stdout })[Symbol.asyncIterator]()

@@ -10,7 +10,7 @@ import { createInterface } from 'node:readline'
 import test from 'ava'
 import type { Problem } from '../../../problems/index.ts'
 import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
-import { prepareFirewall } from '../../lab/release.ts'
+import { prepareFirewall } from '../../lab/install/release.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 interface Uplink {
@@ -45,7 +45,7 @@ test.beforeEach(async () => {
   await sh('echo 1 >/proc/sys/net/ipv4/ip_forward')
   // The Linux bridges replace the datapath, whose packets netfilter does not see.
   await sh('f=/proc/sys/net/bridge/bridge-nf-call-iptables; [ ! -e $f ] || echo 0 >$f')
-  const script = new URL('../../lab/gateway-host.js', import.meta.url).pathname
+  const script = new URL('../../lab/programs/gateway-host.js', import.meta.url).pathname
   host = testHost.spawn(process.execPath, script)
   host.stderr?.pipe(process.stderr)
   if (host.stdout === null) return

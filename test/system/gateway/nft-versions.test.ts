@@ -13,7 +13,7 @@ import { kernelSettings, type Run, runCommand } from '../../../gateway/host/exec
 import { FirewallMonitor, kernelRuleset } from '../../../gateway/host/firewall-monitor.ts'
 import { renderRuleset } from '../../../gateway/host/nftables.ts'
 import { Nftables, parseListing } from '../../../gateway/host/table.ts'
-import { newerNft } from '../../lab/release.ts'
+import { newerNft } from '../../lab/install/release.ts'
 
 const [loader, ...words] = newerNft()
 const older: Run = runCommand

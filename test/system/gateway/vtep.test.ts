@@ -9,10 +9,10 @@ import test, { type ExecutionContext } from 'ava'
 import { isLong } from '../../effort.ts'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { type Engine, outsideAddress } from '../../lab/engine.ts'
+import type { OvsdbServer } from '../../lab/gateway/ovsdb-server.ts'
+import { startEmulator } from '../../lab/gateway/vtep-switch.ts'
 import { namespace, underlayOf } from '../../lab/hosts.ts'
-import type { OvsdbServer } from '../../lab/ovsdb-server.ts'
-import { Pings } from '../../lab/pings.ts'
-import { startEmulator } from '../../lab/vtep-switch.ts'
+import { Pings } from '../../lab/traffic/pings.ts'
 import { eventually } from '../../wait.ts'
 
 const onBridge = {

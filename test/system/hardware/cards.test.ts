@@ -1,8 +1,8 @@
 /** Two hosts whose tunnel crosses emulated network cards with their offloads. */
 import test from 'ava'
+import { answered, ping, sendTcp, serveTcp } from '../../lab/hosts/hosts-traffic.ts'
+import { address6Of, addressOf, furnishHosts, type Station } from '../../lab/hosts/hosts-world.ts'
 import { Hosts, hostName, sh, underlayOf } from '../../lab/hosts.ts'
-import { answered, ping, sendTcp, serveTcp } from '../../lab/hosts-traffic.ts'
-import { address6Of, addressOf, furnishHosts, type Station } from '../../lab/hosts-world.ts'
 import { plugIn } from '../../vm/cards.ts'
 import { eventually, waitFor } from '../../wait.ts'
 

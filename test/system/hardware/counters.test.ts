@@ -3,7 +3,7 @@ import { execFileSync } from 'node:child_process'
 import test from 'ava'
 import { openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
 import { createKey, writeField } from '../../../packet/flow-key.ts'
-import { enterFreshNetwork } from '../../lab/tap-port.ts'
+import { enterFreshNetwork } from '../../lab/datapath/tap-port.ts'
 
 const sh = (script: string) => execFileSync('sh', ['-ec', script], { encoding: 'utf8' })
 

@@ -8,7 +8,7 @@ import { writeU16 } from '../../../packet/bytes.ts'
 import { checksum } from '../../../packet/checksum.ts'
 import { fragmentFrame } from '../../../packet/fragment.ts'
 import { type Ends, TrackedNet, turned, udp } from '../../datapath/suite-track.ts'
-import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 
 function fragmentsOf(ends: Ends): readonly Uint8Array[] {
   const long = new Uint8Array(1_000)

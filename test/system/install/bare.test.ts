@@ -1,7 +1,7 @@
 import test from 'ava'
-import { BareMachine } from '../../lab/bare-machine.ts'
-import { cloneTree } from '../../lab/clone.ts'
-import { commandsOf } from '../../lab/manual.ts'
+import { BareMachine } from '../../lab/install/bare-machine.ts'
+import { cloneTree } from '../../lab/install/clone.ts'
+import { commandsOf } from '../../lab/install/manual.ts'
 
 const [up, down] = commandsOf('README.md', 'Quick start')[0]?.split('\n') ?? []
 const traces = `dpkg-query -W -f '\${Package}\\n'; find /etc /run /usr /var -xdev -iname '*midonet*'

@@ -8,7 +8,7 @@ import { buildDeb } from '../../../packaging/deb.ts'
 import { writeFiles } from '../../../packaging/dpkg.ts'
 import { downloadEtcd } from '../../../packaging/etcd.ts'
 import { nativeTarget } from '../../../packaging/target.ts'
-import { assertNotices } from '../../lab/notices.ts'
+import { assertNotices } from '../../lab/install/notices.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'midonet-deb-'))
 test.after.always(() => rmSync(folder, { recursive: true }))

@@ -1,10 +1,10 @@
 /** From the README's quick start to a locked-down application, on a bare Debian with its own Compose. */
 import test from 'ava'
-import { BareMachine } from '../../lab/bare-machine.ts'
-import { cloneTree } from '../../lab/clone.ts'
 import { MockUpstream } from '../../lab/dns-upstream.ts'
-import { commandsOf } from '../../lab/manual.ts'
-import { followTutorial } from '../../lab/tutorial.ts'
+import { BareMachine } from '../../lab/install/bare-machine.ts'
+import { cloneTree } from '../../lab/install/clone.ts'
+import { commandsOf } from '../../lab/install/manual.ts'
+import { followTutorial } from '../../lab/install/tutorial.ts'
 
 const [up] = commandsOf('README.md', 'Quick start')[0]?.split('\n') ?? []
 const [installation = ''] = commandsOf('docs/tutorial/lock-down.md', 'Prepare the host')

@@ -10,7 +10,7 @@ import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { sh } from '../../lab/hosts.ts'
-import { type Example, examplesOf, outputPattern } from '../../lab/manual.ts'
+import { type Example, examplesOf, outputPattern } from '../../lab/install/manual.ts'
 import { eventually } from '../../wait.ts'
 
 /** The commands of the Debian package, in the host's private mount namespace. */

@@ -4,9 +4,9 @@ import { dirname, join } from 'node:path'
 import test from 'ava'
 import { unmanagedFiles } from '../../../packaging/unmanaged.ts'
 import { fixture } from '../../fixture.ts'
-import { BareMachine } from '../../lab/bare-machine.ts'
+import { BareMachine } from '../../lab/install/bare-machine.ts'
+import { commandsOf } from '../../lab/install/manual.ts'
 import { linksBySource } from '../../lab/link-names.ts'
-import { commandsOf } from '../../lab/manual.ts'
 import { eventually } from '../../wait.ts'
 
 const names = [...new Set(Object.values(linksBySource).flat())]

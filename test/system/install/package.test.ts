@@ -9,8 +9,8 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { about } from '../../../packaging/project.ts'
 import { fixture } from '../../fixture.ts'
-import { cloneTree, run } from '../../lab/clone.ts'
 import { Engine } from '../../lab/engine.ts'
+import { cloneTree, run } from '../../lab/install/clone.ts'
 
 const checkout = new URL('../../../../', import.meta.url).pathname
 const folder = mkdtempSync(join(tmpdir(), 'midonet-package-'))

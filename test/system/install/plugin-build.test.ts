@@ -6,8 +6,8 @@ import { join } from 'node:path'
 import test from 'ava'
 import { buildPlugin } from '../../../packaging/build.ts'
 import { nativeTarget } from '../../../packaging/target.ts'
-import { builtPlugin, testPluginFolder } from '../../lab/built-plugin.ts'
-import { assertNotices } from '../../lab/notices.ts'
+import { builtPlugin, testPluginFolder } from '../../lab/docker/built-plugin.ts'
+import { assertNotices } from '../../lab/install/notices.ts'
 
 test('every file of the plugin has its notice, version and source', (t) => {
   assertNotices(t, join(builtPlugin(), 'rootfs'))

@@ -6,7 +6,7 @@ import { cpSync } from 'node:fs'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { project } from '../../../packaging/project.ts'
-import { BareMachine } from '../../lab/bare-machine.ts'
+import { BareMachine } from '../../lab/install/bare-machine.ts'
 
 const install = 'apt-get install -y --no-install-recommends'
 const stubs =

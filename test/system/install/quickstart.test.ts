@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { isLong } from '../../effort.ts'
 import { Engine } from '../../lab/engine.ts'
-import { commandsOf } from '../../lab/manual.ts'
+import { commandsOf } from '../../lab/install/manual.ts'
 import { eventually } from '../../wait.ts'
 
 const checkout = new URL('../../../../', import.meta.url).pathname

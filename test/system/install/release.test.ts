@@ -7,10 +7,10 @@ import test from 'ava'
 import { about, project } from '../../../packaging/project.ts'
 import { recordPass, type Shard, shards } from '../../../packaging/test-passes.ts'
 import { fixture } from '../../fixture.ts'
-import { fitPlugin } from '../../lab/built-plugin.ts'
-import { cloneTree, run } from '../../lab/clone.ts'
+import { fitPlugin } from '../../lab/docker/built-plugin.ts'
+import { registry, startRegistry } from '../../lab/docker/plugin-machine.ts'
 import { Engine, outsideAddress } from '../../lab/engine.ts'
-import { registry, startRegistry } from '../../lab/plugin-machine.ts'
+import { cloneTree, run } from '../../lab/install/clone.ts'
 import { online } from '../../runner/isolation.ts'
 
 const [version, name] = ['99.0.0', 'midonet:swarm']

@@ -6,7 +6,7 @@ import { bundled } from '../../../packaging/project.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { downloaded } from '../../downloads/catalog.ts'
 import { Engine, image } from '../../lab/engine.ts'
-import { examplesOf, outputPattern } from '../../lab/manual.ts'
+import { examplesOf, outputPattern } from '../../lab/install/manual.ts'
 import { limitMemory } from '../../lab/usage.ts'
 import { eventually } from '../../wait.ts'
 

@@ -1,8 +1,8 @@
 /** The managed plugin with its default settings, whose networks belong to a Swarm, on an engine outside any Swarm. */
 import { execFileSync } from 'node:child_process'
 import test from 'ava'
-import { builtPlugin } from '../../lab/built-plugin.ts'
-import { pluginName, startPlugin, useBareEngine } from '../../lab/plugin-machine.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
+import { pluginName, startPlugin, useBareEngine } from '../../lab/docker/plugin-machine.ts'
 
 const create = ['network', 'create', '-d', pluginName, '--subnet', '10.7.0.0/24', 'alone']
 

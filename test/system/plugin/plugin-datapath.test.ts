@@ -3,8 +3,7 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
 import { downloaded } from '../../downloads/catalog.ts'
-import { builtPlugin } from '../../lab/built-plugin.ts'
-import { type Engine, EngineError, outsideAddress } from '../../lab/engine.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
 import {
   enablePlugin,
   pluginName,
@@ -14,8 +13,14 @@ import {
   upgradePlugin,
   useBareEngine,
   withoutRootfs,
-} from '../../lab/plugin-machine.ts'
-import { assertNoLoss, inside, openConnection, startPings } from '../../lab/plugin-traffic.ts'
+} from '../../lab/docker/plugin-machine.ts'
+import {
+  assertNoLoss,
+  inside,
+  openConnection,
+  startPings,
+} from '../../lab/docker/plugin-traffic.ts'
+import { type Engine, EngineError, outsideAddress } from '../../lab/engine.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const isModuleLoaded = () => existsSync('/sys/module/openvswitch')

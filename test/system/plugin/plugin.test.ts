@@ -2,9 +2,8 @@
 import test, { type ExecutionContext } from 'ava'
 import { command } from '../../bench/connection-pairs.ts'
 import { isLong } from '../../effort.ts'
-import { builtPlugin } from '../../lab/built-plugin.ts'
-import { captureDuring } from '../../lab/capture.ts'
-import { type Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
+import { captureDuring } from '../../lab/docker/capture.ts'
 import {
   enablePlugin,
   otherVersion,
@@ -15,9 +14,15 @@ import {
   startPlugin,
   upgradePlugin,
   useBareEngine,
-} from '../../lab/plugin-machine.ts'
-import { assertNoLoss, openConnection, startPings, trackedTo } from '../../lab/plugin-traffic.ts'
-import { newerNft } from '../../lab/release.ts'
+} from '../../lab/docker/plugin-machine.ts'
+import {
+  assertNoLoss,
+  openConnection,
+  startPings,
+  trackedTo,
+} from '../../lab/docker/plugin-traffic.ts'
+import { type Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
+import { newerNft } from '../../lab/install/release.ts'
 import { eventually } from '../../wait.ts'
 
 const local = 'MIDONET_SCOPE=local'

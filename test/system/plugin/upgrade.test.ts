@@ -3,8 +3,7 @@ import test, { type ExecutionContext } from 'ava'
 import { command } from '../../bench/connection-pairs.ts'
 import { numberedReleases, type Release, releases } from '../../compat/releases.ts'
 import { downloaded } from '../../downloads/catalog.ts'
-import { builtPlugin } from '../../lab/built-plugin.ts'
-import { type Engine, outsideAddress } from '../../lab/engine.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
 import {
   copyRootfs,
   enablePlugin,
@@ -15,8 +14,14 @@ import {
   upgradePlugin,
   useBareEngine,
   withoutRootfs,
-} from '../../lab/plugin-machine.ts'
-import { assertNoLoss, openConnection, startPings, trackedTo } from '../../lab/plugin-traffic.ts'
+} from '../../lab/docker/plugin-machine.ts'
+import {
+  assertNoLoss,
+  openConnection,
+  startPings,
+  trackedTo,
+} from '../../lab/docker/plugin-traffic.ts'
+import { type Engine, outsideAddress } from '../../lab/engine.ts'
 import { waitFor } from '../../wait.ts'
 
 const version = '99.0.0'

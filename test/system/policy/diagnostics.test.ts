@@ -5,9 +5,9 @@
 
 import test from 'ava'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
+import { proxyDns, remote, withPolicy } from '../../lab/docker/policy.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
-import { proxyDns, remote, withPolicy } from '../../lab/policy.ts'
-import { Responder } from '../../lab/responder.ts'
+import { Responder } from '../../lab/traffic/responder.ts'
 import { eventually } from '../../wait.ts'
 
 const upstream = new MockUpstream({

@@ -22,10 +22,10 @@ import {
   openSocket,
   setResolvers,
 } from '../../lab/dns-upstream.ts'
-import { variedQueries, variedResponse } from '../../lab/dns-variety.ts'
 import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
-import { assertEchoes, Sockets } from '../../lab/sockets.ts'
 import { timers } from '../../lab/timers.ts'
+import { variedQueries, variedResponse } from '../../lab/traffic/dns-variety.ts'
+import { assertEchoes, Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
 
 const [loopback, dockerResolver] = ['127.0.0.53', '127.0.0.11']
@@ -39,7 +39,7 @@ const upstream = new MockUpstream({
   'host.example.org': [hostAddress],
   'big.example.org': Array.from({ length: 200 }, (_, at) => `44.1.1.${at + 1}`),
 })
-const killer = `--import ${new URL('../../lab/worker-killer.js', import.meta.url).href}`
+const killer = `--import ${new URL('../../lab/programs/worker-killer.js', import.meta.url).href}`
 const opened: Sockets[] = []
 let engine: Engine
 

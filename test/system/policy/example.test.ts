@@ -1,11 +1,11 @@
 /** `examples/compose.yaml` and the manual's policies with real Compose, against a mock of the Internet. */
 import test from 'ava'
 import { fixture } from '../../fixture.ts'
-import { type ComposeVersion, composeWith } from '../../lab/compose.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
+import { type ComposeVersion, composeWith } from '../../lab/docker/compose.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
-import { readProjectFile } from '../../lab/manual.ts'
-import { Sockets } from '../../lab/sockets.ts'
+import { readProjectFile } from '../../lab/install/manual.ts'
+import { Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
 
 const upstream = new MockUpstream({

@@ -1,14 +1,13 @@
 /** Policies in container labels on a real Docker Engine, judged by the packets that arrive outside. */
 import { writeFileSync } from 'node:fs'
 import type { ExecutionContext } from 'ava'
-import { image } from '../../lab/engine.ts'
 import {
   addRemoteAddresses,
   countArrivals,
   proxyDns,
   remote,
   withPolicy,
-} from '../../lab/policy.ts'
+} from '../../lab/docker/policy.ts'
 import {
   cli,
   engine,
@@ -20,7 +19,8 @@ import {
   tryFrom,
   webServer,
   withSetup,
-} from '../../lab/shared-engine.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { image } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 const scenario = withSetup(async () => {

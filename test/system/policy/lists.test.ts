@@ -1,5 +1,5 @@
 /** Ingress and egress lists with containers, subnets, `host` and `internet` as peers. */
-import { hostAddress, image, outsideAddress } from '../../lab/engine.ts'
+
 import {
   addRemoteAddresses,
   countArrivals,
@@ -7,7 +7,7 @@ import {
   proxyDns,
   remote,
   withPolicy,
-} from '../../lab/policy.ts'
+} from '../../lab/docker/policy.ts'
 import {
   engine,
   fetchFrom,
@@ -19,7 +19,8 @@ import {
   tryFrom,
   withSetup,
   witness,
-} from '../../lab/shared-engine.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 const scenario = withSetup(async () => {

@@ -1,6 +1,6 @@
 /** Containers that are reconnected without their endpoint options, or that have them on another driver's network. */
-import { proxyDns, withPolicy } from '../../lab/policy.ts'
-import { cli, engine, network, withSetup } from '../../lab/shared-engine.ts'
+import { proxyDns, withPolicy } from '../../lab/docker/policy.ts'
+import { cli, engine, network, withSetup } from '../../lab/docker/shared-engine.ts'
 import { eventually } from '../../wait.ts'
 
 const scenario = withSetup(async () => void (await network('shop')))

@@ -12,10 +12,10 @@ import {
   MockUpstream,
   setResolvers,
 } from '../../lab/dns-upstream.ts'
+import { proxyDns, withPolicy } from '../../lab/docker/policy.ts'
 import { Engine, outsideAddress } from '../../lab/engine.ts'
-import { proxyDns, withPolicy } from '../../lab/policy.ts'
-import { assertEchoes, Sockets } from '../../lab/sockets.ts'
 import { timers } from '../../lab/timers.ts'
+import { assertEchoes, Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
 
 const name = 'api.example.com'

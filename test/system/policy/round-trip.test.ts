@@ -6,7 +6,7 @@
  */
 import test from 'ava'
 import { isLong, seed, soakMs } from '../../effort.ts'
-import type { ComposeVersion } from '../../lab/compose.ts'
+import type { ComposeVersion } from '../../lab/docker/compose.ts'
 import { tripOfJob } from '../../lab/round-trip/job.ts'
 import { tripOfProject } from '../../lab/round-trip/project.ts'
 import { RoundTripWorld } from '../../lab/round-trip/world.ts'

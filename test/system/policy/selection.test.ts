@@ -1,8 +1,8 @@
 /** Every command that takes a name gets a container, a service, a project and a network of a real Compose project. */
 import test from 'ava'
-import { composeWith } from '../../lab/compose.ts'
+import { composeWith } from '../../lab/docker/compose.ts'
+import { engine } from '../../lab/docker/shared-engine.ts'
 import { image } from '../../lab/engine.ts'
-import { engine } from '../../lab/shared-engine.ts'
 import { eventually } from '../../wait.ts'
 
 /** `app` and `db` keep calling each other. With `isNamed`, no name shows their service or project. */

@@ -12,7 +12,7 @@ import { downloaded } from '../../downloads/catalog.ts'
 import { fixture } from '../../fixture.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
-import { followTutorial } from '../../lab/tutorial.ts'
+import { followTutorial } from '../../lab/install/tutorial.ts'
 import { eventually } from '../../wait.ts'
 
 const upstream = new MockUpstream({

@@ -1,12 +1,12 @@
 /** Network policies of a Swarm stack on two nodes, with the managed plugin. */
 import test from 'ava'
-import { builtPlugin } from '../../lab/built-plugin.ts'
 import { MockUpstream } from '../../lab/dns-upstream.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
+import { pluginName } from '../../lab/docker/plugin-machine.ts'
+import { SwarmMachines, swarmMs } from '../../lab/docker/swarm-machines.ts'
+import { createService } from '../../lab/docker/swarm-web.ts'
 import { type Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
-import { pluginName } from '../../lab/plugin-machine.ts'
-import { Sockets } from '../../lab/sockets.ts'
-import { SwarmMachines, swarmMs } from '../../lab/swarm-machines.ts'
-import { createService } from '../../lab/swarm-web.ts'
+import { Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const service = (name: string, node: string, labels: object, more: object = {}) => ({

@@ -9,10 +9,10 @@ import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import { lookUp, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
+import { proxyDns, withPolicy } from '../../lab/docker/policy.ts'
 import { Engine, outsideAddress } from '../../lab/engine.ts'
-import { proxyDns, withPolicy } from '../../lab/policy.ts'
-import { bindSocket } from '../../lab/sockets.ts'
-import { TlsSites } from '../../lab/tls-sites.ts'
+import { bindSocket } from '../../lab/traffic/sockets.ts'
+import { TlsSites } from '../../lab/traffic/tls-sites.ts'
 import { eventually } from '../../wait.ts'
 
 const [listed, other] = ['listed.example.com', 'other.example.net']

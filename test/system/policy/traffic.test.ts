@@ -9,12 +9,12 @@ import type { RunReport } from '../../../api/report.ts'
 import { quota } from '../../../datapath/ebpf/sensor/layout.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { fixture } from '../../fixture.ts'
-import { addCrowd, crowdAddress, visit } from '../../lab/crowd.ts'
 import { lookUp, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
+import { proxyDns } from '../../lab/docker/policy.ts'
 import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
-import { proxyDns } from '../../lab/policy.ts'
-import { askDatagram, bindDatagrams, bindSocket, Sockets } from '../../lab/sockets.ts'
-import { TlsSites } from '../../lab/tls-sites.ts'
+import { addCrowd, crowdAddress, visit } from '../../lab/traffic/crowd.ts'
+import { askDatagram, bindDatagrams, bindSocket, Sockets } from '../../lab/traffic/sockets.ts'
+import { TlsSites } from '../../lab/traffic/tls-sites.ts'
 
 const [checked, plain, site] = ['checked.example.com', 'plain.example.com', '44.1.0.1']
 const upstream = new MockUpstream({ [checked]: [site], [plain]: [site] })

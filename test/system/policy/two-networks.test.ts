@@ -1,6 +1,12 @@
 /** Containers with lists on several networks, options without effect, and networks that require a list. */
-import { hostAddress, image } from '../../lab/engine.ts'
-import { addRemoteAddresses, httpScript, proxyDns, remote, withPolicy } from '../../lab/policy.ts'
+
+import {
+  addRemoteAddresses,
+  httpScript,
+  proxyDns,
+  remote,
+  withPolicy,
+} from '../../lab/docker/policy.ts'
 import {
   engine,
   fetchFrom,
@@ -10,7 +16,8 @@ import {
   tryFrom,
   withSetup,
   witness,
-} from '../../lab/shared-engine.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress, image } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
 const scenario = withSetup(async () => {

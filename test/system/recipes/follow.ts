@@ -1,8 +1,8 @@
 /** Runs the commands of a guide on the shared engine. */
-import { midonetCommand } from '../../lab/capture.ts'
+import { midonetCommand } from '../../lab/docker/capture.ts'
+import { shell } from '../../lab/docker/shared-engine.ts'
 import { image } from '../../lab/engine.ts'
-import { examplesOf } from '../../lab/manual.ts'
-import { shell } from '../../lab/shared-engine.ts'
+import { examplesOf } from '../../lab/install/manual.ts'
 
 const prelude = `midonet() { ${midonetCommand} "$@"; }; docker() { /usr/bin/docker "$@"; }`
 const server = `sh -c 'echo served >/www/index.html; httpd -p 81 -h /www; exec httpd -f -h /www'`

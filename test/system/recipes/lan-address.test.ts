@@ -1,7 +1,7 @@
 /** The commands of the guide to LAN addresses, with Docker's macvlan driver. */
 import test from 'ava'
+import { engine, fetchFrom, listening, shell, tryFrom } from '../../lab/docker/shared-engine.ts'
 import { hostAddress } from '../../lab/engine.ts'
-import { engine, fetchFrom, listening, shell, tryFrom } from '../../lab/shared-engine.ts'
 import { follow } from './follow.ts'
 
 const lanAddress = '192.168.1.200'

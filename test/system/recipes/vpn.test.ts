@@ -4,7 +4,6 @@
  */
 import test, { type ExecutionContext } from 'ava'
 import { fixture } from '../../fixture.ts'
-import { hostAddress, outsideAddress } from '../../lab/engine.ts'
 import {
   engine,
   fetchFrom,
@@ -13,8 +12,9 @@ import {
   outsideAddress6,
   removeAll,
   shell,
-} from '../../lab/shared-engine.ts'
-import { Sockets } from '../../lab/sockets.ts'
+} from '../../lab/docker/shared-engine.ts'
+import { hostAddress, outsideAddress } from '../../lab/engine.ts'
+import { Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 import { follow } from './follow.ts'
 

@@ -3,7 +3,7 @@
  * over TLS, tries to report, uses the database and serves a page.
  */
 import test from 'ava'
-import { examplesOf, outputPattern, readProjectFile } from '../../lab/manual.ts'
+import { examplesOf, outputPattern, readProjectFile } from '../../lab/install/manual.ts'
 import { eventually } from '../../wait.ts'
 import { asUser, getTls, SandboxWorld } from './world.ts'
 

@@ -1,6 +1,6 @@
 /** `midonet run` with the managed plugin, whose agent has its own files and processes. */
 import test from 'ava'
-import { builtPlugin } from '../../lab/built-plugin.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
 import { eventually } from '../../wait.ts'
 import { SandboxWorld } from './world.ts'
 

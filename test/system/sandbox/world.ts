@@ -4,8 +4,8 @@ import { join } from 'node:path'
 import type { RunReport } from '../../../api/report.ts'
 import { built } from '../../../packaging/project.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
+import { startPlugin } from '../../lab/docker/plugin-machine.ts'
 import { Engine, EngineError, image, type Result } from '../../lab/engine.ts'
-import { startPlugin } from '../../lab/plugin-machine.ts'
 import { waitFor } from '../../wait.ts'
 
 /** The start of a command line for a user in the group of Docker's socket. */

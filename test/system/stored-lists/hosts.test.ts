@@ -1,8 +1,13 @@
 /** Stored lists in a cluster. */
 import test from 'ava'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
-import { apiAddress, plainAddress, SandboxSite, wwwAddress } from '../../lab/sandbox-site.ts'
-import { assertEchoes } from '../../lab/sockets.ts'
+import {
+  apiAddress,
+  plainAddress,
+  SandboxSite,
+  wwwAddress,
+} from '../../lab/traffic/sandbox-site.ts'
+import { assertEchoes } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
 
 test('a change reaches every host, also one that was down', async (t) => {

@@ -11,8 +11,8 @@ import {
   plainAddress,
   SandboxSite,
   wwwAddress,
-} from '../../lab/sandbox-site.ts'
-import { assertEchoes } from '../../lab/sockets.ts'
+} from '../../lab/traffic/sandbox-site.ts'
+import { assertEchoes } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
 
 let engine: Engine

@@ -7,13 +7,13 @@ import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { seed, soakMs } from '../../effort.ts'
-import { builtPlugin } from '../../lab/built-plugin.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
+import { pluginName } from '../../lab/docker/plugin-machine.ts'
+import { listNetworks, SwarmMachines } from '../../lab/docker/swarm-machines.ts'
+import { answersAt, createWeb, tasksOf, vipOf, web } from '../../lab/docker/swarm-web.ts'
 import { type Engine, EngineError, image } from '../../lab/engine.ts'
 import { lasting } from '../../lab/history/lasting.ts'
-import { pluginName } from '../../lab/plugin-machine.ts'
 import { type Random, randomOf } from '../../lab/random.ts'
-import { listNetworks, SwarmMachines } from '../../lab/swarm-machines.ts'
-import { answersAt, createWeb, tasksOf, vipOf, web } from '../../lab/swarm-web.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 /** Operations under way at one time. */
@@ -26,7 +26,7 @@ const leaderlessMs = 35_000
 const restoredMs = 5_000
 /** The time for several reads of each list. */
 const shortMs = 15_000
-const shortDocker = new URL('../../lab/short-docker.js', import.meta.url).pathname
+const shortDocker = new URL('../../lab/programs/short-docker.js', import.meta.url).pathname
 /** The time limit for all pending operations to complete. */
 const settledMs = 240_000
 /** The time after which a node no longer removes its copy of a network. It exceeds Docker's retries of a plugin. */

@@ -1,10 +1,10 @@
 /** Two Swarm nodes whose managed plugins form their own cluster, with the plugin's command on the host. */
 import test, { type ExecutionContext } from 'ava'
 import { fixture } from '../../fixture.ts'
-import { builtPlugin } from '../../lab/built-plugin.ts'
-import { enablePlugin, pluginName } from '../../lab/plugin-machine.ts'
-import { SwarmMachines, swarmMs } from '../../lab/swarm-machines.ts'
-import { answersAt, createWeb, tasksOf } from '../../lab/swarm-web.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
+import { enablePlugin, pluginName } from '../../lab/docker/plugin-machine.ts'
+import { SwarmMachines, swarmMs } from '../../lab/docker/swarm-machines.ts'
+import { answersAt, createWeb, tasksOf } from '../../lab/docker/swarm-web.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 let swarm: SwarmMachines

@@ -1,10 +1,9 @@
 /** A Swarm of three nodes with the managed plugin that loses its leader, its quorum, or a node. */
 
 import test, { type ExecutionContext } from 'ava'
-import { builtPlugin } from '../../lab/built-plugin.ts'
-import type { Engine } from '../../lab/engine.ts'
-import { pluginName } from '../../lab/plugin-machine.ts'
-import { SwarmMachines, swarmMs } from '../../lab/swarm-machines.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
+import { pluginName } from '../../lab/docker/plugin-machine.ts'
+import { SwarmMachines, swarmMs } from '../../lab/docker/swarm-machines.ts'
 import {
   activeMembers,
   answersAt,
@@ -13,7 +12,8 @@ import {
   tasksOf,
   vipOf,
   web,
-} from '../../lab/swarm-web.ts'
+} from '../../lab/docker/swarm-web.ts'
+import type { Engine } from '../../lab/engine.ts'
 import { waitForPasses } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 

@@ -3,11 +3,9 @@ import { once } from 'node:events'
 import { Socket } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
-import { builtPlugin } from '../../lab/built-plugin.ts'
-import { hostAddress, outsideAddress } from '../../lab/engine.ts'
-import { enablePlugin, pluginName } from '../../lab/plugin-machine.ts'
-import { bindSocket } from '../../lab/sockets.ts'
-import { SwarmMachines, swarmMs } from '../../lab/swarm-machines.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
+import { enablePlugin, pluginName } from '../../lab/docker/plugin-machine.ts'
+import { SwarmMachines, swarmMs } from '../../lab/docker/swarm-machines.ts'
 import {
   activeMembers,
   answersAtPort,
@@ -15,7 +13,9 @@ import {
   mirror,
   tasksOf,
   vipOf,
-} from '../../lab/swarm-web.ts'
+} from '../../lab/docker/swarm-web.ts'
+import { hostAddress, outsideAddress } from '../../lab/engine.ts'
+import { bindSocket } from '../../lab/traffic/sockets.ts'
 import { waitFor } from '../../wait.ts'
 
 const limits = {

@@ -3,10 +3,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { command } from '../../bench/connection-pairs.ts'
 import { isLong } from '../../effort.ts'
-import { builtPlugin } from '../../lab/built-plugin.ts'
-import { type Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
-import { assertEchoes, Sockets } from '../../lab/sockets.ts'
-import { SwarmMachines, swarmMs } from '../../lab/swarm-machines.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
+import { SwarmMachines, swarmMs } from '../../lab/docker/swarm-machines.ts'
 import {
   activeMembers,
   answersAt,
@@ -21,7 +19,9 @@ import {
   tasksOf,
   vipOf,
   web,
-} from '../../lab/swarm-web.ts'
+} from '../../lab/docker/swarm-web.ts'
+import { type Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
+import { assertEchoes, Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const nodes = isLong ? ['m1', 'm2', 'm3'] : ['m1', 'm2']

@@ -2,7 +2,7 @@
 import type { ExecutionContext } from 'ava'
 import { parseJson } from '../../../text/json.ts'
 import { type Engine, image, type Result } from '../../lab/engine.ts'
-import { examplesOf, outputPattern, sectionOf } from '../../lab/manual.ts'
+import { examplesOf, outputPattern, sectionOf } from '../../lab/install/manual.ts'
 
 export const guide = 'docs/how-to/docker-api-proxy.md'
 

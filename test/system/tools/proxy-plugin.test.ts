@@ -1,7 +1,7 @@
 /** The Docker API proxy of the managed plugin, enabled with the commands of its guide. */
 import test from 'ava'
-import { builtPlugin } from '../../lab/built-plugin.ts'
-import { readyStatus, startPlugin, useBareEngine } from '../../lab/plugin-machine.ts'
+import { builtPlugin } from '../../lab/docker/built-plugin.ts'
+import { readyStatus, startPlugin, useBareEngine } from '../../lab/docker/plugin-machine.ts'
 import { followGuide, proxySocket } from './proxy-machine.ts'
 
 test('the managed plugin serves the proxy on the host once it is enabled', async (t) => {

@@ -4,7 +4,7 @@ import test from 'ava'
 import { project } from '../../../packaging/project.ts'
 import { downloaded } from '../../downloads/catalog.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
-import { sectionOf } from '../../lab/manual.ts'
+import { sectionOf } from '../../lab/install/manual.ts'
 import { eventually } from '../../wait.ts'
 import {
   followGuide,
