@@ -1,4 +1,5 @@
 /** The overhead of `midonet cli` over Node.js itself: startup, and listing 10,000 ports. */
+
 import { spawn } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -7,11 +8,11 @@ import { createApi } from '../../api/api.ts'
 import { listenOnSocket } from '../../api/socket.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
+import { cli } from '../lab/bundle.ts'
 import type { Row } from './row.ts'
 
 const rounds = 15
 const ports = 10_000
-const cli = new URL('../../bundle/cli.js', import.meta.url).pathname
 
 export async function benchCli(): Promise<Row[]> {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-bench-'))

@@ -1,12 +1,13 @@
 /** The time until a new Neutron port forwards, and the time to synchronize 10,000 ports to an agent. */
+
 import assert from 'node:assert/strict'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { mmCtl } from '../lab/bundle.ts'
 import { Cloud } from '../lab/openstack/cloud.ts'
 import { median } from './docker.ts'
 import type { Row } from './row.ts'
 
 const [portCount, rounds] = [10_000, 15]
-const mmCtl = new URL('../../bundle/mm-ctl.js', import.meta.url).pathname
 
 export async function benchOpenStack(): Promise<Row[]> {
   const cloud = await Cloud.open(1)

@@ -2,6 +2,7 @@
  * The latency of `midonet trace` among 10,000 containers, and the effect of `midonet flows --follow` on the
  * rate of new connections.
  */
+
 import { type ChildProcess, spawn } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -17,6 +18,7 @@ import type { Change, Store } from '../../topology/store/store.ts'
 import { traceBetween } from '../../trace/between.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { directoryOf, worldOf } from '../diagnostics/trace-world.ts'
+import { cli } from '../lab/bundle.ts'
 import { Engine } from '../lab/engine.ts'
 import { newConnections, pairTo, start } from './connection-pairs.ts'
 import { compare, median, type Pair } from './docker.ts'
@@ -25,7 +27,6 @@ import type { Row } from './row.ts'
 const ports = 10_000
 const rounds = 15
 export const host = 'host-1'
-const cli = new URL('../../bundle/cli.js', import.meta.url).pathname
 
 export async function benchTrace(): Promise<Row[]> {
   return [await traceByName(), await flowViewCost()]

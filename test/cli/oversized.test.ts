@@ -1,4 +1,5 @@
 /** Endless, huge and deeply nested input. */
+
 import { spawnSync } from 'node:child_process'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -6,7 +7,7 @@ import { join } from 'node:path'
 import test from 'ava'
 import { readSettings } from '../../core/settings.ts'
 import { parseJson } from '../../text/json.ts'
-import { cli } from '../lab/cluster/commands.ts'
+import { cli } from '../lab/bundle.ts'
 
 const dir = mkdtempSync(join(tmpdir(), 'midonet-oversized-'))
 test.after.always(() => rmSync(dir, { recursive: true }))

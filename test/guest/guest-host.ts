@@ -7,10 +7,9 @@ import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, openSync, readFileSync } from 'node:fs'
 import { dockerId, endpointBody, joinBody, networkBody, post, send } from '../driver/agent.ts'
+import { cli, main } from '../lab/bundle.ts'
 import { waitFor } from '../wait.ts'
 
-const main = new URL('../../bundle/main.js', import.meta.url).pathname
-const cli = new URL('../../bundle/cli.js', import.meta.url).pathname
 const limits = { startMs: 90_000, joinTries: 4 } as const
 
 /** The agent does not start; the message carries its log. */

@@ -21,6 +21,7 @@ import type { DpctlCommand } from '../../api/dpctl-command.ts'
 import type { Status } from '../../diagnostics/status/status.ts'
 import { send } from '../driver/agent.ts'
 import { waitFor } from '../wait.ts'
+import { main } from './bundle.ts'
 import { EngineError, removeCgroups, startMachine } from './docker/engine-machine.ts'
 import { slowness } from './slowness.ts'
 import type { Named } from './stage.ts'
@@ -58,7 +59,6 @@ const env = {
   // A top-level bash whose input is a socket reads ~/.bashrc, which can take seconds.
   SHLVL: '2',
 }
-const main = new URL('../../bundle/main.js', import.meta.url).pathname
 type Settings = Readonly<Record<string, string>>
 
 /** The fields of `docker inspect` that the lab reads. */

@@ -2,12 +2,14 @@
  * A test host with an agent on any datapath, and network namespaces as endpoints. It works both on this
  * machine and in a guest.
  */
+
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { send } from '../driver/agent.ts'
 import { waitFor } from '../wait.ts'
+import { cli, main } from './bundle.ts'
 
 /** A topology object in the API's format. */
 export interface Named {
@@ -40,9 +42,6 @@ export const guest: Machine = {
   spawn: (command, ...args) => spawn(command, args, { stdio: ['ignore', 'pipe', 'pipe'] }),
   async close() {},
 }
-
-const main = new URL('../../bundle/main.js', import.meta.url).pathname
-const cli = new URL('../../bundle/cli.js', import.meta.url).pathname
 
 const saidMax = 1 << 16
 /** Several agents often start at once on a busy machine. */

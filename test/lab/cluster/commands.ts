@@ -2,10 +2,8 @@
  * The commands that tests type on the hosts of a cluster. This file and state.ts work with both kinds of hosts: those
  * with Docker (docker-hosts.ts), and those that have only a network namespace (light-hosts.ts).
  */
+import { cli } from '../bundle.ts'
 import { EngineError, type Result } from '../engine.ts'
-
-/** The program of the command `midonet`. */
-export const cli = new URL('../../../bundle/cli.js', import.meta.url).pathname
 
 /** A machine with an agent. */
 export interface Host {

@@ -1,11 +1,12 @@
 /** Docker Engines on one underlay. They share an etcd, or form their own cluster with `midonet cluster`. */
+
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'
 import type { ExecutionContext } from 'ava'
+import { cli } from '../bundle.ts'
 import { Engine, EngineError } from '../engine.ts'
 import type { EtcdCluster } from '../etcd/etcd-cluster.ts'
 import { hostName, joinUnderlay, makeCore, removeNamespaces, sh, startStore } from '../hosts.ts'
-import { cli } from './commands.ts'
 
 type Settings = Readonly<Record<string, string>>
 

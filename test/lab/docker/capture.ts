@@ -1,11 +1,10 @@
 /** `midonet capture` on a test machine, read by tcpdump. */
+
 import { once } from 'node:events'
 import { text } from 'node:stream/consumers'
 import { waitFor } from '../../wait.ts'
+import { midonetCommand } from '../bundle.ts'
 import type { Engine } from '../engine.ts'
-
-/** The `midonet` command of this build, for a shell. */
-export const midonetCommand = `${process.execPath} ${new URL('../../../bundle/cli.js', import.meta.url).pathname}`
 
 /**
  * Runs `traffic` during a capture, and returns the lines of tcpdump and the messages of the capture once it has

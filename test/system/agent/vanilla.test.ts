@@ -4,6 +4,7 @@
  */
 
 import test, { type ExecutionContext } from 'ava'
+import { main } from '../../lab/bundle.ts'
 import { portrait } from '../../lab/docker/portrait.ts'
 import { Engine, image } from '../../lab/engine.ts'
 import { startRouter } from '../../lab/gateway/bgp-world.ts'
@@ -175,7 +176,6 @@ test.serial(
   "--clean with another run directory, as in a chroot, leaves the agent's state",
   async (t) => {
     const elsewhere = ['MIDONET_RUN_DIR=/run/chroot', 'MIDONET_STATE_DIR=/run/chroot/state']
-    const main = new URL('../../../bundle/main.js', import.meta.url).pathname
     const { code, stderr } = await engine.run(
       'env',
       ...elsewhere,

@@ -2,8 +2,10 @@
  * Faults on three eBPF hosts with a three-member etcd that requires TLS and a password, while all hosts keep
  * writing. The cluster must converge after each fault. `npm run bench faults` measures how long that takes.
  */
+
 import test from 'ava'
 import { isLong, seed } from '../../effort.ts'
+import { main } from '../../lab/bundle.ts'
 import { user } from '../../lab/etcd/etcd-secure.ts'
 import { FaultWorld } from '../../lab/hosts/fault-world.ts'
 import { Writers } from '../../lab/hosts/fault-writer.ts'
@@ -11,7 +13,6 @@ import { hostFaults, outages } from '../../lab/hosts/host-faults.ts'
 import { randomOf } from '../../lab/random.ts'
 import { eventually } from '../../wait.ts'
 
-const main = new URL('../../../bundle/main.js', import.meta.url).pathname
 let world: FaultWorld
 let writers: Writers
 

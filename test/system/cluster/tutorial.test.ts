@@ -2,8 +2,10 @@
  * The multi-host tutorial and the cluster's guides, run as written on three Docker hosts. On a kernel without
  * WireGuard, the test adds `--no-encrypt`, as the tutorial says.
  */
+
 import test, { type ExecutionContext } from 'ava'
 import { hasWireGuard } from '../../../datapath/linux/wireguard.ts'
+import { cli } from '../../lab/bundle.ts'
 import { type DockerCluster, killServices, startMachines } from '../../lab/cluster/docker-hosts.ts'
 import { settle, tokenIn } from '../../lab/cluster/state.ts'
 import { type Engine, image } from '../../lab/engine.ts'
@@ -11,7 +13,6 @@ import { storeAddress } from '../../lab/hosts.ts'
 import { type Example, examplesOf, outputPattern } from '../../lab/install/manual.ts'
 import { eventually } from '../../wait.ts'
 
-const cli = new URL('../../../bundle/cli.js', import.meta.url).pathname
 let machines: DockerCluster | undefined
 let engines: readonly Engine[] = []
 let token = ''

@@ -4,10 +4,12 @@
  *   outside ── host ── router site ─┬─ shop: client, web (published as 8080), guarded, VIP 203.0.113.7
  *                                   └─ tiny: a /29
  */
+
 import test from 'ava'
 import type { Status } from '../../../diagnostics/status/status.ts'
 import { post } from '../../driver/agent.ts'
 import { isLong } from '../../effort.ts'
+import { midonetCommand } from '../../lab/bundle.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { type Fault, type Probe, runFault, shell } from '../../lab/hosts/fault-table.ts'
 import { timers } from '../../lab/timers.ts'
@@ -442,15 +444,14 @@ test.serial(
       ...vips.map((one) => ['vip', one] as const),
     )
     t.teardown(() => cli('delete load-balancer many'))
-    const midonet = `${process.execPath} ${new URL('../../../bundle/cli.js', import.meta.url).pathname}`
     for (const command of [
       'status',
       'status --json',
       'cli -e load-balancer many pool many list vip',
     ]) {
-      const slowly = `${midonet} ${command} | (head -c 1 >/dev/null; sleep 0.3; grep -c ${vip})`
+      const slowly = `${midonetCommand} ${command} | (head -c 1 >/dev/null; sleep 0.3; grep -c ${vip})`
       t.true(Number(await sh(slowly)) >= ids.length, command)
-      t.is(await sh(`(${midonet} ${command} | head -c 1 >/dev/null) 2>&1`), '', command)
+      t.is(await sh(`(${midonetCommand} ${command} | head -c 1 >/dev/null) 2>&1`), '', command)
     }
   },
 )

@@ -1,9 +1,11 @@
 /** Labelled containers that start while the agent's connection to a real Docker fails. */
+
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import test, { type ExecutionContext } from 'ava'
 import { fixture } from '../../fixture.ts'
+import { main } from '../../lab/bundle.ts'
 import { lookUp } from '../../lab/dns-upstream.ts'
 import { countArrivals, proxyDns } from '../../lab/docker/policy.ts'
 import { cli, engine, network, startScript } from '../../lab/docker/shared-engine.ts'
@@ -102,7 +104,6 @@ const cases: readonly { title: string; faults: readonly Fault[]; problem?: Code 
 /** The agent sees only Docker's API if it has another view of the file system, as the managed plugin can. */
 async function hideDirectory(t: ExecutionContext): Promise<void> {
   const program = '/run/without-directory.js'
-  const main = new URL('../../../bundle/main.js', import.meta.url).pathname
   const words = ['--mount', 'sh', '-c', 'mount -t tmpfs tmpfs /var/lib/docker && exec "$0" "$1"']
   const all = JSON.stringify([...words, process.execPath, main])
   const run = `require('child_process').spawnSync('unshare', ${all}, { stdio: 'inherit' })`

@@ -1,5 +1,6 @@
 /** `midonet events` and `midonet capture` with real containers. */
-import { captureDuring, midonetCommand } from '../../lab/docker/capture.ts'
+import { midonetCommand } from '../../lab/bundle.ts'
+import { captureDuring } from '../../lab/docker/capture.ts'
 import {
   cli,
   engine,

@@ -10,6 +10,7 @@ import { text } from 'node:stream/consumers'
 import test, { type ExecutionContext } from 'ava'
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
+import { cli } from '../../lab/bundle.ts'
 import { Engine } from '../../lab/engine.ts'
 import {
   closingNotification,
@@ -28,7 +29,6 @@ import { Stage } from '../../lab/stage.ts'
 import { assertEchoes, Sockets, type Talk } from '../../lab/traffic/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-const cli = new URL('../../../bundle/cli.js', import.meta.url).pathname
 let stage: Stage
 let inside: Sockets
 let world: Sockets

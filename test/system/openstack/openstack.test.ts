@@ -1,6 +1,7 @@
 import { randomUUID } from 'node:crypto'
 import test, { type ExecutionContext } from 'ava'
 import { fixture } from '../../fixture.ts'
+import { cli, mmCtl } from '../../lab/bundle.ts'
 import { image } from '../../lab/engine.ts'
 import { startRouter } from '../../lab/gateway/bgp-world.ts'
 import { Cloud, manual, type Resource } from '../../lab/openstack/cloud.ts'
@@ -8,8 +9,6 @@ import { suite } from '../../lab/openstack/controller.ts'
 import { Machine, nova, Station } from '../../lab/openstack/machine.ts'
 import { eventually } from '../../wait.ts'
 
-const mmCtl = new URL('../../../bundle/mm-ctl.js', import.meta.url).pathname
-const cli = new URL('../../../bundle/cli.js', import.meta.url).pathname
 const wan = new Station('wan')
 let cloud: Cloud
 let one: Machine

@@ -1,5 +1,5 @@
 /** Runs the commands of a guide on the shared engine. */
-import { midonetCommand } from '../../lab/docker/capture.ts'
+import { midonetCommand } from '../../lab/bundle.ts'
 import { shell } from '../../lab/docker/shared-engine.ts'
 import { image } from '../../lab/engine.ts'
 import { examplesOf } from '../../lab/install/manual.ts'

@@ -1,9 +1,11 @@
 /** Stored lists and the default egress list on one host. */
+
 import { writeFileSync } from 'node:fs'
 import test from 'ava'
 import type { PolicyInForce } from '../../../api/policy.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { fixture } from '../../fixture.ts'
+import { midonetCommand } from '../../lab/bundle.ts'
 import { Engine, image } from '../../lab/engine.ts'
 import {
   apiAddress,
@@ -163,7 +165,7 @@ test.serial('files, standard input and mistakes', async (t) => {
   const text = '\ufeff# Observed\r\nAPI.example.com:443/tls  # 41 connections\r\n\r\ndb:5432\r\n'
   writeFileSync(`/proc/${engine.pid}/root${file}`, Buffer.from(text, 'utf16le'))
   await site.policy('set', 'saved', '--file', file)
-  const cli = `${process.execPath} ${new URL('../../../bundle/cli.js', import.meta.url).pathname} policy`
+  const cli = `${midonetCommand} policy`
   const piped = await engine.run('sh', '-c', `${cli} ls saved | ${cli} set copy --file - --json`)
   t.like(JSON.parse(piped.stdout), { entries: ['api.example.com:443/tls', 'db:5432'] })
   await t.throwsAsync(site.policy('set', 'copy', '--file', '-'), { message: /input is empty/ })
