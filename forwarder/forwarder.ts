@@ -31,6 +31,7 @@ import type { Denial } from './observe/denials.ts'
 import { handleLastUpcalls } from './observe/last-upcalls.ts'
 import { Points } from './observe/points.ts'
 import {
+  otherHostOf,
   type RoundTrip,
   type RoundTripSettings,
   traceRoundTrip,
@@ -176,6 +177,7 @@ export class Forwarder {
       promises: () => promisesOf(topology),
       send: (to, message) => this.#link.send(to, message),
       found: (to, mtu) => this.#follow(topology.setProbedMtu(to, mtu)),
+      silenceChanged: () => this.traffic.expireVerdicts(),
       restMs: timers?.pathProbe,
     })
     const states = this.#makeStates(options.epoch)
@@ -511,16 +513,9 @@ export class Forwarder {
   }
 
   #withTunnel(from: string, trip: RoundTrip): RoundTrip {
-    const hostOf = (id = '') => this.topology.ports.get(id)?.remote?.host
-    const sender = hostOf(from)
-    const receiver = hostOf(trip.receiver)
-    // Probes test both directions of a tunnel, but only of this host's own tunnels.
-    const host = sender === undefined ? receiver : receiver === undefined ? sender : undefined
-    return {
-      ...trip,
-      path:
-        host === undefined ? undefined : this.#probes.status().find((path) => path.host === host),
-    }
+    const host = otherHostOf(this.topology, from, trip)
+    const paths = host === undefined ? [] : this.#probes.status()
+    return { ...trip, path: paths.find((path) => path.host === host) }
   }
 
   /** Returns the trace requests that have not reached their limit. */

@@ -59,6 +59,8 @@ export interface PathProbeDependencies {
   send(host: string, message: Uint8Array): void
   /** Reports the measured MTU to a host, or 0 if it is as expected. */
   found(host: string, mtu: number): void
+  /** Reports that a tunnel has begun or ceased to count as down. */
+  silenceChanged(): void
   /** Overrides `limits.restMs`. */
   readonly restMs?: number | undefined
 }
@@ -105,7 +107,10 @@ export class PathProbes {
     if (nowMs < this.#nextLookMs) return
     this.#nextLookMs = nowMs + limits.lookMs
     const promises = this.#dependencies.promises()
-    for (const host of this.#paths.keys()) if (!promises.has(host)) this.#paths.delete(host)
+    for (const [host, path] of this.#paths) {
+      if (promises.get(host) !== path.promised) this.#setSilent(path, false)
+      if (!promises.has(host)) this.#paths.delete(host)
+    }
     for (const [host, promised] of promises) {
       const path = this.#paths.get(host)
       if (path?.promised === promised) continue
@@ -153,7 +158,7 @@ export class PathProbes {
     const size = path?.unanswered.get(number)
     if (path === undefined || size === undefined) return true
     path.unanswered.delete(number)
-    path.isSilent = false
+    this.#setSilent(path, false)
     if (size === path.promised) this.#conclude(host, path, 0, nowMs)
     else if (size === path.mtu) this.#conclude(host, path, size, nowMs)
     else if (path.tries > 0 && path.number === number) this.#arrived(host, path, nowMs)
@@ -168,6 +173,12 @@ export class PathProbes {
       isSilent,
       isPending,
     }))
+  }
+
+  #setSilent(path: Path, isSilent: boolean): void {
+    if (path.isSilent === isSilent) return
+    path.isSilent = isSilent
+    this.#dependencies.silenceChanged()
   }
 
   #advance(host: string, path: Path, nowMs: number): void {
@@ -203,7 +214,7 @@ export class PathProbes {
           path.high = path.size
           this.#try(host, path, 'least', leastOf(path), nowMs)
         } else {
-          path.isSilent = true
+          this.#setSilent(path, true)
           this.#rest(path, nowMs + Math.min(limits.silentRestMs, this.#restMs))
         }
         return

@@ -16,6 +16,7 @@ import { echo4, echo6 } from '../../simulator/state/tuple.ts'
 import { Memberships } from '../../simulator/table/group-table.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import { admittedMac } from '../../topology/policy/ids.ts'
+import { valueAt } from '../../values/lookup.ts'
 import type { PathStatus } from '../path-probe.ts'
 import { type Tuple, traceOneWay, tupleOf } from './one-way.ts'
 import { findDeniedResolution } from './resolution.ts'
@@ -200,4 +201,14 @@ function replyTo(key: FlowKey): FlowKey | undefined {
   const { request, reply } = isIpv6 ? echo6 : echo4
   answer[portsWord] = reply
   return tpSrc(key) === request ? answer : undefined
+}
+
+/** Returns the host at the other end of a round trip. Probes test both directions, but only of this host's tunnels. */
+export function otherHostOf(
+  { ports }: VirtualTopology,
+  from: string,
+  { receiver }: RoundTrip,
+): string | undefined {
+  const hosts = [from, receiver].flatMap((id) => valueAt(ports, id)?.remote?.host ?? [])
+  return hosts.length === 1 ? hosts[0] : undefined
 }

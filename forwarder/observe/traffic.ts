@@ -57,7 +57,7 @@ export interface TrafficDependencies extends RouteDependencies {
   readonly denials: Pick<Denials, 'noteSensed' | 'catchUp' | 'takeLosses'>
 }
 
-/** The time between two changes of the topology. */
+/** The time between two changes of the topology, or of the state of a tunnel. */
 interface Period {
   endMs: number
 }
@@ -159,6 +159,11 @@ export class Traffic {
     // A suggestion must also have all connections to a short-lived container.
     if (!changes.some(({ kind, id }) => kind === 'endpoint' && this.#observed.has(id))) this.step()
     else if (this.#catchUp(true)) for (const port of this.#waiting.keys()) this.noteLoss(port)
+    this.expireVerdicts()
+  }
+
+  /** Makes the next packets of every entry need a new simulation. */
+  expireVerdicts(): void {
     this.#period.endMs = this.#dependencies.now()
     this.#period = { endMs: Number.POSITIVE_INFINITY }
   }

@@ -28,6 +28,7 @@ function pair(underlay: PathOptions) {
         const deliver = () => other().receive(own, message.slice(), nowMs)
         if (!isLost) queue.push({ dueMs: nowMs + (underlay.delayMs ?? 0), deliver })
       },
+      silenceChanged() {},
       found: (_, mtu) => own === 'a' && found.push(mtu),
     })
   const a: PathProbes = make(() => b, 'a', 'b')

@@ -28,7 +28,8 @@ export function addressOf(name: string, family: 4 | 6): string {
     : `fd00:${network}::${number}`
 }
 
-function macOf(name: string): string {
+/** Returns the MAC address of a container, a gateway or an uplink. */
+export function macOf(name: string): string {
   const [network = 0, number = 0] = name.startsWith('up') ? [0, 2] : numbersOf(name)
   return `02:00:00:${hex(network)}:${hex(number >> 8)}:${hex(number & 255)}`
 }
