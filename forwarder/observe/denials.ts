@@ -133,8 +133,12 @@ const silent: ReadonlySet<Reason> = new Set([
   'ct-invalid',
   'icmp-ignored',
   'router-reset',
-  // The packet may be a reply, and the next one gets the verdict of the new topology.
+  // A change has overtaken the packet, which may be a reply. The next one gets the verdict of the new topology.
   'balancer-changed',
+  'vip-deleted',
+  'path-changed',
+  'uplink-changed',
+  'tunnel-unknown-key',
 ])
 
 /** The recently denied connections and the flows that count them. */

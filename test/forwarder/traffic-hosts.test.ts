@@ -1,7 +1,8 @@
-/** The record of connections to another host. */
+/** The record of connections between hosts. */
 import test from 'ava'
 import { ethernet } from '../isolation/frames.ts'
 import { FakeSensor } from './fake-sensor.ts'
+import { replyTo } from './translating-world.ts'
 import { addressOf, macOf, payloadOf, VipCluster } from './vip-cluster.ts'
 import { keyOf } from './world.ts'
 
@@ -28,4 +29,17 @@ test('the verdict of a connection follows the state of its tunnel', (t) => {
     isSilent = reports[0]?.route?.trip.path?.isSilent ?? isSilent
     t.is(isSilent, isBlocked)
   }
+})
+
+test('a late reply to a removed container is counted as a drop, and is no denied connection', (t) => {
+  const cluster = new VipCluster(4, { 'c1-2': 'h1', 'c2-2': 'h2' })
+  const request = { ...cluster.request('c1-2', 'tcp', 40_000), dst: addressOf('c2-2', 4) }
+  const arrived = cluster.open(request)
+  cluster.disconnect('h2')
+  cluster.remove('binding', 'c1-2')
+  t.is(cluster.carry(replyTo(arrived)), undefined)
+  cluster.run(2_000)
+  const { forwarder } = cluster.host('h1')
+  t.is(forwarder.status().dropsByCode['tunnel-unknown-key'], 1)
+  t.deepEqual(forwarder.takeDenials(), [])
 })
