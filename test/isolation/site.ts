@@ -92,7 +92,7 @@ export class Plan {
     this.draft.put('poolMember', {
       id: 'member',
       pool,
-      address: member.ip,
+      address: address.includes(':') ? member.ip6 : member.ip,
       port,
       weight: 1,
       adminUp,

@@ -227,11 +227,11 @@ export function preambleOf({ subnets6 }: Network): readonly Line[] {
 }
 
 /** Containers can choose a MAC address but not the gateway's IP address, and for the host it is the reverse. */
-function admittedBy({ router, subnets }: Network): readonly Line[] {
-  const gateways = router === undefined ? [] : subnets.flatMap(({ gateway }) => gateway ?? [])
+function admittedBy(network: Network): readonly Line[] {
+  const gateways = network.router === undefined ? [] : gatewaysOf(network)
   return gateways.map(
     (gateway): Line => [
-      { ethSrc: { is: { address: admittedMac } }, src: { is: hostCidr(addressOf(gateway)) } },
+      { ethSrc: { is: { address: admittedMac } }, src: { is: hostCidr(gateway) } },
       accept,
     ],
   )
