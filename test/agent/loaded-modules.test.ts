@@ -51,6 +51,6 @@ test('a stack trace of the bundle names the lines of the source', async (t) => {
     script,
   ])
   const source = readFileSync(new URL('../../../cli.ts', import.meta.url), 'utf8').split('\n')
-  const line = source.findIndex((one) => one.includes('process.argv')) + 1
+  const line = source.findIndex((line) => line.includes('process.argv')) + 1
   t.regex(stdout, new RegExp(`at cli\\.ts:${line}:\\d+`))
 })

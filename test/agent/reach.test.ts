@@ -34,7 +34,7 @@ function follow(store: Store, host: string) {
   })
   const commit = async (work: (draft: Draft) => void) => {
     await store.transact(work)
-    for (const one of batches.splice(0)) one()
+    for (const apply of batches.splice(0)) apply()
   }
   return { reach, has, received, apply, commit }
 }
@@ -129,9 +129,9 @@ test('after any changes, the worker has all that a new one would get, with its r
         if (!(error instanceof TopologyError)) throw error
       })
       const fresh = new Reach(store, 'h0').restart()
-      for (const one of fresh) t.is(has.get(nameOf(one)), one.value, nameOf(one))
-      for (const one of fresh.filter(({ kind }) => kind !== 'binding'))
-        for (const target of referencesOf(one as Entry)) t.true(has.has(nameOf(target)))
+      for (const change of fresh) t.is(has.get(nameOf(change)), change.value, nameOf(change))
+      for (const change of fresh.filter(({ kind }) => kind !== 'binding'))
+        for (const target of referencesOf(change as Entry)) t.true(has.has(nameOf(target)))
       if (edit === edits.length) t.is(has.size, fresh.length)
     }
   })

@@ -33,7 +33,8 @@ function valueFor(schema: Json, depth = 0): fc.Arbitrary<unknown> {
 
 function fitting(schema: Json, depth: number): fc.Arbitrary<unknown> {
   const choices = schema.anyOf ?? schema.oneOf ?? schema.allOf
-  if (Array.isArray(choices)) return fc.oneof(...choices.map((one) => valueFor(one, depth + 1)))
+  if (Array.isArray(choices))
+    return fc.oneof(...choices.map((choice) => valueFor(choice, depth + 1)))
   if ('const' in schema) return fc.constant(schema.const)
   if (Array.isArray(schema.enum)) return fc.constantFrom(...schema.enum)
   switch (schema.type) {

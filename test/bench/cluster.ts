@@ -66,11 +66,11 @@ async function failOver(machines: DockerCluster): Promise<number> {
 }
 
 /** Runs the commands one after the other, as a person would. */
-async function form([one, two, three]: readonly [Engine, Engine, Engine]): Promise<number> {
+async function form([engine, two, three]: readonly [Engine, Engine, Engine]): Promise<number> {
   const begunMs = performance.now()
   const elapsed = () => (performance.now() - begunMs) / 1000
   const encryption = hasWireGuard() ? [] : ['--no-encrypt']
-  const token = tokenIn(await must(one, 'cluster', 'init', ...onUnderlay, ...encryption))
+  const token = tokenIn(await must(engine, 'cluster', 'init', ...onUnderlay, ...encryption))
   const founded = elapsed()
   for (const other of [two, three]) await must(other, 'cluster', 'join', token)
   const joined = elapsed()

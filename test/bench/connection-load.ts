@@ -82,8 +82,8 @@ function openMany([ip = '', port, count]: readonly string[]): void {
 
 /** An attempt on loopback warms up the process, but no part of the measured path. */
 function timeFirst([ip = '', port]: readonly string[]): number {
-  const [own, target] = [0x7f00_0001, parseIp(ip) ?? 0].map((one) =>
-    socketAddress(one, Number(port)),
+  const [own, target] = [0x7f00_0001, parseIp(ip) ?? 0].map((address) =>
+    socketAddress(address, Number(port)),
   )
   const fd = check('socket', socket(afInet, sockStream, 0))
   connect(fd, own, 16)

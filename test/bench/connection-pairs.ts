@@ -76,6 +76,6 @@ export async function makeGroup(engine: Engine, network: string): Promise<string
 
 /** Runs commands of `midonet cli`. @throws EngineError */
 export async function command(engine: Engine, lines: readonly string[]): Promise<void> {
-  const { code, stderr } = await engine.midonet('cli', ...lines.flatMap((one) => ['-e', one]))
+  const { code, stderr } = await engine.midonet('cli', ...lines.flatMap((line) => ['-e', line]))
   if (code !== 0) throw new EngineError(`midonet cli: ${stderr}`)
 }

@@ -113,10 +113,10 @@ export async function benchFootprint(): Promise<readonly Row[]> {
   const measure = async (): Promise<readonly Row[]> => {
     await Promise.all([ours, peer].map(startContainers))
     await sleep(limits.restMs)
-    const parts = [ours, peer].map(Usage.ofAgent).map((one) => ({
-      resident: one.memoryMb(),
-      anonymous: one.memoryMb('RssAnon'),
-      maps: one.mapsMb,
+    const parts = [ours, peer].map(Usage.ofAgent).map((usage) => ({
+      resident: usage.memoryMb(),
+      anonymous: usage.memoryMb('RssAnon'),
+      maps: usage.mapsMb,
     }))
     console.log('memory in MB, ours and that of the release:', parts)
     const [{ anonymous = 0, maps = 0 } = {}] = parts

@@ -135,12 +135,12 @@ export function benchPortGrowth(): Promise<readonly Row[]> {
       growthRow(
         'port',
         'ms of CPU',
-        measured.map((one) => one.cycle),
+        measured.map((sample) => sample.cycle),
       ),
       growthRow(
         'last-port-connection',
         'µs of CPU',
-        measured.map((one) => one.connection),
+        measured.map((sample) => sample.connection),
       ),
     ]
   })
@@ -202,9 +202,9 @@ export function benchIdle(): Promise<readonly Row[]> {
       }
       console.log(
         'idle CPU seconds in each minute:',
-        minutes.map((one) => one.toFixed(2)).join(' '),
+        minutes.map((minute) => minute.toFixed(2)).join(' '),
       )
-      const perMinute = minutes.reduce((sum, one) => sum + one) / minutes.length
+      const perMinute = minutes.reduce((sum, minute) => sum + minute) / minutes.length
       const common = { peer: null, better: 'lower' } as const
       return [
         { ...common, name: 'idle-cpu', unit: 's a minute', ours: perMinute, goal: 1 },

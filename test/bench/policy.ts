@@ -19,7 +19,7 @@ const dockerResolver = '127.0.0.11'
 
 /** Measures the rows of `policy`. */
 export async function benchPolicy(): Promise<Row[]> {
-  const engine = await Engine.start([], {}, (one) => setResolvers(one, outsideAddress))
+  const engine = await Engine.start([], {}, (engine) => setResolvers(engine, outsideAddress))
   const upstream = new MockUpstream()
   try {
     await upstream.listen(outsideAddress, 53, await engine.namespaceOf('outside'))
@@ -42,7 +42,7 @@ export async function benchPolicy(): Promise<Row[]> {
 }
 
 async function compareStart(name: string, engine: Engine, pauseMs = 0): Promise<Row> {
-  const attachment = ['name=ruled', ...lists.map((one) => `driver-opt=org.midonet.${one}`)].join()
+  const attachment = ['name=ruled', ...lists.map((list) => `driver-opt=org.midonet.${list}`)].join()
   return {
     ...(await compareAttach(name, engine, attachment, 'open', proxyDns, pauseMs)),
     goal: 1.1,

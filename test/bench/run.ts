@@ -138,12 +138,12 @@ const known = [...benches, { names: ['huge'], run: benchHugeScale }]
 for (const name of asked)
   if (!known.some(({ names }) => names.includes(name)))
     throw new RangeError(
-      `there is no benchmark ${name}; there are ${[...new Set(known.flatMap((one) => one.names))].join(', ')}`,
+      `there is no benchmark ${name}; there are ${[...new Set(known.flatMap((bench) => bench.names))].join(', ')}`,
     )
 const chosen =
   asked.length === 0
     ? benches
-    : known.filter(({ names }) => names.some((one) => asked.includes(one)))
+    : known.filter(({ names }) => names.some((name) => asked.includes(name)))
 const rows: Row[] = []
 for (const { names, needs = [], run } of chosen) {
   try {

@@ -51,7 +51,7 @@ async function compareSpans(accepted: () => number, socketPath: string): Promise
     losses.push(rate * scraped.seconds - scraped.count)
   }
   const [peer, loss] = [mean(rates), mean(losses)]
-  const error = Math.sqrt(mean(losses.map((one) => (one - loss) ** 2)) / losses.length)
+  const error = Math.sqrt(mean(losses.map((sample) => (sample - loss) ** 2)) / losses.length)
   console.log(`metrics-cost: a scrape costs ${loss.toFixed()} ± ${error.toFixed()} connections`)
   return {
     name: 'metrics-cost',
@@ -74,5 +74,5 @@ function passiveOpens(file: string): number {
 }
 
 function mean(figures: readonly number[]): number {
-  return figures.reduce((sum, one) => sum + one, 0) / figures.length
+  return figures.reduce((sum, figure) => sum + figure, 0) / figures.length
 }

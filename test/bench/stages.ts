@@ -75,14 +75,17 @@ export function benchStages(): Row[] {
   ]
   const times = variants.map(() => Number.POSITIVE_INFINITY)
   for (let round = 0; round < 40; round++)
-    for (const [at, one] of variants.entries()) {
-      const match = { ...exact(hello, loopback), ...('guard' in one && { guard: one.guard }) }
+    for (const [at, variant] of variants.entries()) {
+      const match = {
+        ...exact(hello, loopback),
+        ...('guard' in variant && { guard: variant.guard }),
+      }
       const id = flows.install(
         match,
-        ('actions' in one && one.actions) || [output],
+        ('actions' in variant && variant.actions) || [output],
         () => undefined,
       )
-      times[at] = Math.min(times[at] ?? 0, testRun(one.fd, hello, 20_000).ns)
+      times[at] = Math.min(times[at] ?? 0, testRun(variant.fd, hello, 20_000).ns)
       flows.remove(id)
     }
   closeMaps(maps)

@@ -58,9 +58,9 @@ export async function benchStoredLists(): Promise<Row[]> {
 async function revoke(writer: Engine, clients: readonly Client[]): Promise<number> {
   const body = { entries: [`${plainAddress}:443-444`] }
   await writer.post('/policy/lists/job/add', body)
-  const denials = () => Promise.all(clients.map((one) => one.isDenied(plainAddress)))
+  const denials = () => Promise.all(clients.map((client) => client.isDenied(plainAddress)))
   await waitFor('the new entry', async () => (await denials()).includes(true), false)
-  const streams = await Promise.all(clients.map((one) => one.connect(plainAddress, 444)))
+  const streams = await Promise.all(clients.map((client) => client.connect(plainAddress, 444)))
   let lastMs = 0
   for (const { socket } of streams)
     socket.on('data', () => {

@@ -21,7 +21,7 @@ const certificate = join(dir, 'certificate')
 
 /** Measures the rows of `tls`. */
 export async function benchTls(): Promise<Row[]> {
-  const engine = await Engine.start([], {}, (one) => setResolvers(one, outsideAddress))
+  const engine = await Engine.start([], {}, (engine) => setResolvers(engine, outsideAddress))
   const upstream = new MockUpstream({ [site]: [address] })
   mkdirSync(dir)
   try {

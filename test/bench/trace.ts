@@ -179,10 +179,10 @@ async function watchedConnections(
     const pair = await pairTo(engine, await start(engine, 'bench-a', 'watched'), 'one', 'watched')
     const watched: Pair = { ...pair, name: 'watched' }
     const medians = await compare(
-      async (one) => {
-        const stop = one === watched ? watch(`/proc/${engine.pid}/root/run/midonet`) : undefined
+      async (pair) => {
+        const stop = pair === watched ? watch(`/proc/${engine.pid}/root/run/midonet`) : undefined
         try {
-          return await newConnections(engine)(one)
+          return await newConnections(engine)(pair)
         } finally {
           stop?.()
         }
@@ -191,7 +191,7 @@ async function watchedConnections(
       // The 1% goal is smaller than the variation between rounds.
       61,
     )
-    const figure = (one: Pair) => medians.get(one) ?? Number.NaN
+    const figure = (pair: Pair) => medians.get(pair) ?? Number.NaN
     const ours = figure(watched)
     const peer = figure(pair)
     return { name, unit: '1/s', ours, peer, goal: 0.99, better: 'higher' }

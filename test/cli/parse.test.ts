@@ -7,7 +7,10 @@ import { parseCommand, verbWords } from '../../cli/shell/parse.ts'
 const known = [
   ...new Set([
     ...verbWords,
-    ...catalog.flatMap(({ name, attributes }) => [name, ...attributes.map((one) => one.name)]),
+    ...catalog.flatMap(({ name, attributes }) => [
+      name,
+      ...attributes.map((attribute) => attribute.name),
+    ]),
   ]),
 ]
 

@@ -32,13 +32,13 @@ const roster: Roster = {
 test('a signature covers every field of a roster, and survives another order of the fields', (t) => {
   const key = newKey()
   const signed = signRoster(roster, key)
-  const holds = (one: Roster) => isSigned(one, publicKeyOf(key))
+  const holds = (signed: Roster) => isSigned(signed, publicKeyOf(key))
   t.true(holds(Object.fromEntries(Object.entries(signed).reverse()) as Roster))
   t.false(isSigned(signed, publicKeyOf(newKey())))
   const changes: readonly Partial<Roster>[] = [
     { generation: 2 },
     { version: 5 },
-    { members: roster.members.map((one) => ({ ...one, address: '192.0.2.2' })) },
+    { members: roster.members.map((member) => ({ ...member, address: '192.0.2.2' })) },
     { contacts: ['192.0.2.2'] },
     { revoked: [] },
     { ledger: undefined },

@@ -86,6 +86,6 @@ export function addContainer(
 export function removeContainer(draft: Draft, name: string): void {
   const address = draft.get('endpoint', idOf(name))?.address?.split('/')[0]
   deleteEndpoint(draft, idOf(name))
-  for (const one of draft.list('address'))
-    if (one.address === address) draft.delete('address', one.id)
+  for (const taken of draft.list('address'))
+    if (taken.address === address) draft.delete('address', taken.id)
 }

@@ -35,7 +35,7 @@ function peerOf(n: number, more: Partial<PeerState> = {}): PeerState {
 
 function write(store: Store, host: string, wanted: Wanted) {
   return store.transact((draft) => {
-    for (const one of writesFor(draft, host, wanted)) one(draft)
+    for (const edit of writesFor(draft, host, wanted)) edit(draft)
   })
 }
 
@@ -154,7 +154,7 @@ test('a host that has moved is not kept at its previous endpoint by a late packe
     const found = [peerOf(2, { endpoint })]
     const changes = planPeers(found, { peers, keepsPeers: false }, applied, 1000 * afterS, nowS)
     applied = rememberEndpoints(applied, peers, 1000 * afterS)
-    return changes.map((one) => one.kind === 'peer' && one.peer)
+    return changes.map((change) => change.kind === 'peer' && change.peer)
   }
   const failed = (afterS: number, endpoint: string) =>
     findFailedMoves([{ id: 'h2', endpoint }], applied, 1000 * afterS)
@@ -178,7 +178,9 @@ test('a WireGuard peer is decoded as it was encoded, also across messages', (t) 
   for (const endpoint of ['192.0.2.2:51872', '[2001:db8::2]:9', undefined]) {
     const peer = peerOf(2, { endpoint, handshakeS: 0 })
     const more = { ...peer, allowed: ['10.8.0.0/16'] }
-    const messages = [peer, more].map((one) => encodeChange('mt-wg', { kind: 'peer', peer: one }))
+    const messages = [peer, more].map((state) =>
+      encodeChange('mt-wg', { kind: 'peer', peer: state }),
+    )
     t.deepEqual(decodeDevice(messages).peers, [
       { ...peer, allowed: ['10.9.0.2/32', '10.8.0.0/16'] },
     ])

@@ -31,9 +31,9 @@ test('the revocation list is in DER format, and changes only with its serial num
     const words = ['crl', '-inform', 'DER', '-noout', '-text', '-in', files.revoked]
     const text = execFileSync('openssl', words, { encoding: 'utf8', maxBuffer: 2 ** 24 })
     t.regex(text, /Version 2/)
-    const found = [...text.matchAll(/Serial Number: (\S+)/g)].map(([, one = '']) => one)
+    const found = [...text.matchAll(/Serial Number: (\S+)/g)].map(([, serial = '']) => serial)
     t.deepEqual(
-      found.map((one) => one.toLowerCase().padStart(32, '0')),
+      found.map((serial) => serial.toLowerCase().padStart(32, '0')),
       serials,
     )
     const before = fs.readFileSync(files.revoked)

@@ -98,7 +98,10 @@ test('an obstacle on any host stops the rollout, and a host that is down does no
   const store = await threeHosts()
   const ready = { obstacles: [], subnet: '198.19.128.0/20' }
   const decide = (...answers: Answer[]) =>
-    judge(store, new Map(answers.map((one, at) => [{ id: `h${at + 1}`, name: `h${at + 1}` }, one])))
+    judge(
+      store,
+      new Map(answers.map((answer, at) => [{ id: `h${at + 1}`, name: `h${at + 1}` }, answer])),
+    )
   t.deepEqual(decide(ready, ready, ready), [])
   t.regex(
     decide(ready, 'down', { unreachable: 'no response' }).join('\n'),

@@ -43,12 +43,12 @@ test('snapshots are thinned to the last 24 and one for each of 7 days', (t) => {
   const times = voter.history.list(own).map(({ time }) => time)
   t.is(times[0], '2026-01-10T23:00:00.000Z')
   t.deepEqual(
-    times.slice(23).map((one) => one.slice(8, 13)),
+    times.slice(23).map((time) => time.slice(8, 13)),
     ['10T00', ...[9, 8, 7, 6, 5, 4, 3].map((day) => `0${day}T23`)],
   )
   const [path = ''] = voter.paths()
   t.deepEqual(
-    [path, dirname(path)].map((one) => statSync(one).mode & 0o777),
+    [path, dirname(path)].map((entry) => statSync(entry).mode & 0o777),
     [0o600, 0o700],
   )
 })

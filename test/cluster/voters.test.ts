@@ -70,8 +70,8 @@ test('the steps reach the target, and never cost the quorum', (t) => {
         if (next.kind === 'add') seats.push(seat(spares.shift() ?? '', { isVoter: false }))
         else if (next.kind === 'remove') seats = seats.filter(({ id }) => id !== next.id)
         else if (next.kind === 'lead')
-          seats = seats.map((one) => ({ ...one, isLeader: one.id === next.id }))
-        else seats = seats.map((one) => ({ ...one, isVoter: true }))
+          seats = seats.map((seat) => ({ ...seat, isLeader: seat.id === next.id }))
+        else seats = seats.map((seat) => ({ ...seat, isVoter: true }))
         t.true(hasQuorum(seats))
       }
       t.is(seats.length, targetOf(hosts, wanted))

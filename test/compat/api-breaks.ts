@@ -59,8 +59,10 @@ function operationBreaks({ before, now }: Pair, place: Place): readonly string[]
   ]
 }
 
-function parametersOf(one: Json): Json {
-  const all = [one.shared, one.parameters].flatMap((list) => (Array.isArray(list) ? list : []))
+function parametersOf(operation: Json): Json {
+  const all = [operation.shared, operation.parameters].flatMap((list) =>
+    Array.isArray(list) ? list : [],
+  )
   return Object.fromEntries(all.map((parameter) => [parameter.name, parameter]))
 }
 

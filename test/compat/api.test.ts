@@ -36,51 +36,51 @@ const planted: Readonly<
   Record<string, readonly [plant: (document: Json) => void, expected: RegExp]>
 > = {
   'a path is gone': [
-    (one) => delete inside(one, 'paths')['/v1/mirror'],
+    (spec) => delete inside(spec, 'paths')['/v1/mirror'],
     /^get \/v1\/mirror: is gone$/,
   ],
   'a method is gone': [
-    (one) => delete inside(one, 'paths', '/v1/chain/{id}').patch,
+    (spec) => delete inside(spec, 'paths', '/v1/chain/{id}').patch,
     /^patch \/v1\/chain\/\{id\}: is gone$/,
   ],
   'a parameter is gone': [
-    (one) => (inside(one, 'paths', '/v1/watch', 'get').parameters = []),
+    (spec) => (inside(spec, 'paths', '/v1/watch', 'get').parameters = []),
     /parameter applied is gone$/,
   ],
   'a response field is gone': [
-    (one) => delete schemaOf(one, 'route', 'properties').weight,
+    (spec) => delete schemaOf(spec, 'route', 'properties').weight,
     /^get \/v1\/route 200\[\]: weight is gone$/,
   ],
   'a response field may be missing': [
-    (one) => Object.assign(schemaOf(one, 'route'), { required: ['id'] }),
+    (spec) => Object.assign(schemaOf(spec, 'route'), { required: ['id'] }),
     /^get \/v1\/route 200\[\]: action may be missing now$/,
   ],
   'a value is gone': [
-    (one) => Object.assign(schemaOf(one, 'route', 'properties', 'action'), { enum: ['port'] }),
+    (spec) => Object.assign(schemaOf(spec, 'route', 'properties', 'action'), { enum: ['port'] }),
     /\.action: blackhole is no longer a valid value$/,
   ],
   'a request needs a new field': [
-    (one) => Object.assign(bodyOf(one, '/v1/chain', 'post'), { required: ['name'] }),
+    (spec) => Object.assign(bodyOf(spec, '/v1/chain', 'post'), { required: ['name'] }),
     /^post \/v1\/chain: name is required now$/,
   ],
   'a type has changed': [
-    (one) =>
-      Object.assign(inside(bodyOf(one, '/v1/bridge', 'post'), 'properties', 'mtu'), {
+    (spec) =>
+      Object.assign(inside(bodyOf(spec, '/v1/bridge', 'post'), 'properties', 'mtu'), {
         type: 'string',
       }),
     /^post \/v1\/bridge \.mtu: was integer, is string$/,
   ],
   'a type is narrower': [
-    (one) =>
-      Object.assign(inside(bodyOf(one, '/v1/bridge', 'post'), 'properties', 'mtu'), {
+    (spec) =>
+      Object.assign(inside(bodyOf(spec, '/v1/bridge', 'post'), 'properties', 'mtu'), {
         maximum: 1500,
       }),
     /^post \/v1\/bridge \.mtu: maximum was 65535, is 1500$/,
   ],
   'one of several forms is gone': [
-    (one) =>
-      Object.assign(schemaOf(one, 'port'), {
-        oneOf: [schemaOf(one, 'port').oneOf].flat(1).slice(0, 1),
+    (spec) =>
+      Object.assign(schemaOf(spec, 'port'), {
+        oneOf: [schemaOf(spec, 'port').oneOf].flat(1).slice(0, 1),
       }),
     /^get \/v1\/port 200\[\] \.kind: router is no longer a valid value$|\.router: is gone$/,
   ],
@@ -93,7 +93,7 @@ for (const [what, [plant, expected]] of Object.entries(planted))
     const breaks = breaksOf(today(), now)
     t.true(breaks.length > 0)
     t.true(
-      breaks.some((one) => expected.test(one)),
+      breaks.some((found) => expected.test(found)),
       breaks.join('\n'),
     )
     t.deepEqual(breaksOf(now, now), [])

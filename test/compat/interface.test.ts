@@ -36,12 +36,14 @@ function acceptedBy(words: string): readonly string[] {
     return wordsOf(run(process.execPath, [join(built, 'cli.js'), 'cli', '--help']))
   let command: typeof program | undefined = program
   for (const word of words.split(' ').filter(Boolean))
-    command = command?.commands.find((one) => [one.name(), ...one.aliases()].includes(word))
+    command = command?.commands.find((command) =>
+      [command.name(), ...command.aliases()].includes(word),
+    )
   if (command === undefined) return []
   return [
     ...['-h', '--help', ...(command.commands.length > 0 ? ['help'] : [])],
     ...command.options.flatMap(({ short, long }) => [short ?? [], long ?? []].flat()),
-    ...command.commands.flatMap((one) => [one.name(), ...one.aliases()]),
+    ...command.commands.flatMap((command) => [command.name(), ...command.aliases()]),
   ]
 }
 
@@ -51,7 +53,7 @@ function defaultsOf(help: string): Record<string, string | undefined> {
   return Object.fromEntries([...entries].map(([, name, value]) => [name, value]))
 }
 
-for (const release of releases.filter((one) => existsSync(fixtureOf(one, 'help.txt')))) {
+for (const release of releases.filter((release) => existsSync(fixtureOf(release, 'help.txt')))) {
   const before = readFileSync(fixtureOf(release, 'help.txt'), 'utf8')
 
   test(`the commands and options of ${release} still exist`, (t) => {
@@ -79,7 +81,7 @@ for (const release of releases.filter((one) => existsSync(fixtureOf(one, 'help.t
       MIDONET_CONNECTION_LIMIT: String(connectionLimit),
       MIDONET_PORT_CONNECTION_LIMIT: String(portConnectionLimit),
     }
-    for (const name of Object.keys(limits)) t.true(now.some(([one]) => one === name))
+    for (const name of Object.keys(limits)) t.true(now.some(([known]) => known === name))
     const hadFixedLimits = release === '472bb45' || release === 'ff1e547d'
     t.like({ ...Object.fromEntries(now), ...(hadFixedLimits && limits) }, defaultsOf(before))
   })

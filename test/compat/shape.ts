@@ -11,22 +11,22 @@ const openObjects = /\.(drops|dropsByCode)$/
 /** Returns the path and type of every value in a JSON document, such as `.networks[].mtu: number`. */
 export function shapeOf(value: unknown, path = ''): readonly string[] {
   if (Array.isArray(value))
-    return [`${path}: array`, ...value.flatMap((one) => shapeOf(one, `${path}[]`))]
+    return [`${path}: array`, ...value.flatMap((item) => shapeOf(item, `${path}[]`))]
   const own = `${path}: ${typeof value}`
   if (typeof value !== 'object' || value === null || openObjects.test(path)) return [own]
-  return [own, ...Object.entries(value).flatMap(([key, one]) => shapeOf(one, `${path}.${key}`))]
+  return [own, ...Object.entries(value).flatMap(([key, field]) => shapeOf(field, `${path}.${key}`))]
 }
 
 /** Returns the path and value of every code in a JSON document, such as `.typedVerdict.code = reachable`. */
 export function codesOf(value: unknown, path = ''): readonly string[] {
-  if (Array.isArray(value)) return value.flatMap((one) => codesOf(one, `${path}[]`))
+  if (Array.isArray(value)) return value.flatMap((item) => codesOf(item, `${path}[]`))
   if (typeof value !== 'object' || value === null) return []
-  return Object.entries(value).flatMap(([key, one]) => {
+  return Object.entries(value).flatMap(([key, field]) => {
     // The verdict of a trace is a sentence, and that of a flow is a code.
     const isCode = codeKeys.has(key) || (key === 'verdict' && path !== '')
-    if (isCode && typeof one === 'string' && !path.endsWith('.attributes'))
-      return [`${path}.${key} = ${one}`]
-    return codesOf(one, `${path}.${key}`)
+    if (isCode && typeof field === 'string' && !path.endsWith('.attributes'))
+      return [`${path}.${key} = ${field}`]
+    return codesOf(field, `${path}.${key}`)
   })
 }
 

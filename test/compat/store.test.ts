@@ -118,7 +118,7 @@ for (const release of releases) {
     await importText(before, read(release, 'export.jsonl'))
     const then = new Set(withoutIds(before))
     t.deepEqual(
-      withoutIds(bench.store).filter((one) => !then.has(one)),
+      withoutIds(bench.store).filter((line) => !then.has(line)),
       [],
     )
   })

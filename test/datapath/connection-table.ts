@@ -213,8 +213,12 @@ export class ConnectionTable implements Connections {
 
   #countOf(zone: number, which: ConnectionCount): number {
     let count = 0
-    for (const one of this.list())
-      if ((one.owner ?? one.zone) === zone && isCounted(one.flags) && countFor(one) === which)
+    for (const connection of this.list())
+      if (
+        (connection.owner ?? connection.zone) === zone &&
+        isCounted(connection.flags) &&
+        countFor(connection) === which
+      )
         count++
     return count
   }
@@ -278,8 +282,8 @@ export class ConnectionTable implements Connections {
   }
 
   flushZone(zone: number): void {
-    for (const [name, one] of this.#connections)
-      if (one.zone === zone || one.owner === zone) this.#connections.delete(name)
+    for (const [name, entry] of this.#connections)
+      if (entry.zone === zone || entry.owner === zone) this.#connections.delete(name)
   }
 
   count(): number {
@@ -332,15 +336,15 @@ export class ConnectionTable implements Connections {
   /** Removes a connection under all of its keys. */
   #remove(name: string): void {
     const entry = this.#connections.get(name)
-    for (const one of entry === undefined ? [] : namesOf(entry)) this.#connections.delete(one)
+    for (const key of entry === undefined ? [] : namesOf(entry)) this.#connections.delete(key)
   }
 
   #find(name: string, packet: PacketConnection): Entry | undefined {
     const known = this.#connections.get(name)
     if (known === undefined || !isLive(known, packet, this.#now())) return undefined
-    for (const one of namesOf(known)) {
-      this.#connections.delete(one)
-      this.#connections.set(one, known)
+    for (const key of namesOf(known)) {
+      this.#connections.delete(key)
+      this.#connections.set(key, known)
     }
     return known
   }

@@ -48,7 +48,7 @@ test('a flow is found by its match and by matching packets', (t) => {
         const { key, mask } = step
         const masked = createKey()
         maskKey(key, mask, masked)
-        const old = known.find((one) => equalKeys(one.mask, mask) && equalKeys(one.key, masked))
+        const old = known.find((flow) => equalKeys(flow.mask, mask) && equalKeys(flow.key, masked))
         t.is(table.find(step), old?.id)
         let free = 0
         while (known.some(({ id }) => id === free)) free++
@@ -70,7 +70,7 @@ function check(
 ): void {
   t.is(table.size, known.length)
   const used = known.filter(
-    ({ mask }, at) => known.findIndex((one) => equalKeys(one.mask, mask)) === at,
+    ({ mask }, at) => known.findIndex((flow) => equalKeys(flow.mask, mask)) === at,
   )
   t.is(table.masks.size, used.length)
   const match = { key: createKey(), mask: createKey() }
@@ -79,11 +79,11 @@ function check(
     table.read(id, match)
     t.deepEqual(match, { key, mask })
   }
-  for (const one of table.masks.all) {
+  for (const mask of table.masks.all) {
     const hit = known.find(
-      (flow) => equalKeys(flow.mask, one.mask) && matches(packet, flow.key, flow.mask),
+      (flow) => equalKeys(flow.mask, mask.mask) && matches(packet, flow.key, flow.mask),
     )
-    t.is(table.findUnder(one, packet), hit?.id)
+    t.is(table.findUnder(mask, packet), hit?.id)
   }
 }
 

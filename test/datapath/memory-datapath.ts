@@ -194,13 +194,16 @@ export class MemoryDatapath implements Datapath {
       throw new DatapathError('E2BIG', `${actions.length} actions: execute instead of installing`)
     if (!arePlain(actions)) this.#checkActions(actions)
     const alternatives = this.#alternatives.get(matches.find(match) ?? 0) ?? []
-    const same = alternatives.find((one) => equalGuards(this.#guards[one], given.guard))
+    const same = alternatives.find((index) => equalGuards(this.#guards[index], given.guard))
     if (same !== undefined) {
       this.#actions[same] = actions
       return same
     }
     if (this.#matchIds.size >= flowsMax || matches.masks.size >= masksMax) this.#checkRoom(match)
-    if (given.guard && alternatives.filter((one) => this.#guards[one]).length >= alternativesMax)
+    if (
+      given.guard &&
+      alternatives.filter((index) => this.#guards[index]).length >= alternativesMax
+    )
       throw new DatapathError('E2BIG', 'too many guards')
     const id = this.#freeIds.pop() ?? this.#nextFlow++
     const matchId =
@@ -237,7 +240,8 @@ export class MemoryDatapath implements Datapath {
   remove(id: FlowId): void {
     const matchId = this.#matchIds.get(id)
     if (matchId === undefined) return
-    const others = this.#alternatives.get(matchId)?.filter((one) => one !== id) ?? []
+    const others =
+      this.#alternatives.get(matchId)?.filter((alternative) => alternative !== id) ?? []
     this.#matchIds.delete(id)
     this.#alternatives.set(matchId, others)
     if (others.length === 0) {

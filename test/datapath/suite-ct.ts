@@ -133,7 +133,9 @@ function testTranslation(test: TestFn, open: () => World): void {
     writeU16(long, 40, 0)
     const fragments = fragmentFrame(long, 300) ?? []
     // Netfilter reassembles them first.
-    const all = fragments.flatMap((one) => ct.through('commit,nat(src=10.0.9.9:5)', one) ?? [])
+    const all = fragments.flatMap(
+      (fragment) => ct.through('commit,nat(src=10.0.9.9:5)', fragment) ?? [],
+    )
     t.true(all.length === fragments.length || all[0]?.packet.length === 2 * long.length)
     for (const { state, packet } of all) {
       t.is(state, 'new srcNat')
@@ -151,14 +153,14 @@ function testIcmp(test: TestFn, open: () => World): void {
 
     test.serial(`an echo gets an id of the range: ${ends.src}`, (t) => {
       const ct = new CtNet(open())
-      const answerTo = (one: Ends) => echo({ ...turned(one), srcPort: one.srcPort }, false)
+      const answerTo = (ends: Ends) => echo({ ...turned(ends), srcPort: ends.srcPort }, false)
       t.is(ct.through(snat, echo(asked, true))?.packet, hexOf(echo(given, true)))
       t.is(ct.through('nat', answerTo(given))?.packet, hexOf(answerTo(asked)))
     })
 
     test.serial(`an error is related, and what it quotes is translated: ${ends.src}`, (t) => {
       const ct = new CtNet(open())
-      const makers = [udp, (one: Ends) => tcp(one, tcpSyn), (one: Ends) => echo(one, true)]
+      const makers = [udp, (ends: Ends) => tcp(ends, tcpSyn), (ends: Ends) => echo(ends, true)]
       for (const make of makers) {
         ct.through(snat, make(asked))
         const error = errorAbout(make(given)) ?? make(given)
@@ -241,7 +243,7 @@ function testTable(test: TestFn, open: () => World): void {
   test.serial('the agent can find, remove and insert a translated connection', (t) => {
     const { ct, connections } = opened(t, 'owner=77,')
     const found = connections.find(back, ct.zone) ?? t.fail('not found')
-    const same = (one: typeof found | undefined) => ({ ...one, leftMs: 0 })
+    const same = (connection: typeof found | undefined) => ({ ...connection, leftMs: 0 })
     t.is(found.owner, 77)
     t.is(found.translated?.ports, 5 | (443 << 16))
     t.deepEqual(same(connections.find(udp(there), ct.zone)), same(found))

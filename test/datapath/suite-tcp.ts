@@ -188,7 +188,9 @@ function testOpener(test: TestFn, open: () => World): void {
       writeU32(syn, 26, 0x0b00_0000 + count)
       net.send(0, syn)
     }
-    const kept = [...(world.datapath.connections?.list() ?? [])].filter((one) => one.zone === zone)
+    const kept = [...(world.datapath.connections?.list() ?? [])].filter(
+      (connection) => connection.zone === zone,
+    )
     t.is(kept.length, provisionalMax + 1)
     t.true(tracked.passes('back', peers.send('back', 'ack')))
     world.datapath.connections?.flushZone(zone)

@@ -272,8 +272,8 @@ export function testTracking(test: TestFn, open: () => World): void {
     const [first = long, ...later] = fragmentFrame(long, 300) ?? []
     t.true(later.length > 1)
     tracked.passes('there', udp(there))
-    for (const one of later) t.false(tracked.passes('back', one))
-    for (const one of [first, ...later]) t.true(tracked.passes('back', one))
+    for (const fragment of later) t.false(tracked.passes('back', fragment))
+    for (const fragment of [first, ...later]) t.true(tracked.passes('back', fragment))
   })
 }
 
@@ -297,7 +297,7 @@ export const anyPacket = fc
     kind: fc.constantFrom('tcp', 'tcp', 'tcp', 'udp', 'request', 'reply'),
     flags: anyFlags,
     isIpv6: fc.boolean(),
-    isError: fc.integer({ min: 0, max: 5 }).map((one) => one === 0),
+    isError: fc.integer({ min: 0, max: 5 }).map((roll) => roll === 0),
   })
   .map(({ ends, kind, flags, isIpv6, isError }) => {
     const six = (address: string) => `fd00::${address.at(-1)}`

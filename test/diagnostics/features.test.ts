@@ -51,7 +51,7 @@ async function start(t: ExecutionContext) {
     }),
   ]
   const socket = join(core.settings.runDir, 'agent.sock')
-  const routes = features.flatMap((one) => one.routes ?? [])
+  const routes = features.flatMap((feature) => feature.routes ?? [])
   scope.own(await listenOnSocket(socket, createApi({ store, names: core.names, routes })))
   const request = (path: string, body?: object) => send(socket, body ? 'POST' : 'GET', path, body)
   const read = (file: string) => readFileSync(join(core.settings.stateDir, file), 'utf8')

@@ -339,7 +339,7 @@ test('a name resolves to the local container, and errors name the alternatives',
 test('a CNI container is found by a prefix of its id', async (t) => {
   const { inventory } = await world(t)
   const name = idOf(0xab)
-  const containers = inventory.containers.slice(0, 1).map((one) => ({ ...one, name }))
+  const containers = inventory.containers.slice(0, 1).map((container) => ({ ...container, name }))
   t.is(lookUp({ ...inventory, containers }, { name: name.slice(0, 12) })?.found.name, name)
 })
 
@@ -400,7 +400,7 @@ test('a load balancer is found by its name, its pool and its VIP', async (t) => 
   )
   const isolated = {
     ...inventory,
-    networks: inventory.networks.map((one) => ({ ...one, routers: [] })),
+    networks: inventory.networks.map((network) => ({ ...network, routers: [] })),
   }
   t.deepEqual(combineFlows(isolated, [{ host: 'h1', flows: toVip }])[0]?.server, {
     type: 'outside',

@@ -59,7 +59,9 @@ async function world(t: ExecutionContext, ofApp: Options, ofDb: Options = {}) {
     [db, '10.1.0.3/24', ofDb],
   ] as const) {
     const Options = {
-      ...Object.fromEntries(Object.entries(given).map(([key, one]) => [`org.midonet.${key}`, one])),
+      ...Object.fromEntries(
+        Object.entries(given).map(([key, value]) => [`org.midonet.${key}`, value]),
+      ),
       'com.docker.network.endpoint.dnsservers': [dnsProxyAddress],
     }
     await must('CreateEndpoint', { ...endpointBody(shop, id, address), Options })
@@ -79,7 +81,7 @@ async function world(t: ExecutionContext, ofApp: Options, ofDb: Options = {}) {
       resolvedBy: () => resolved,
       expiredNamesOf: () => [],
       namesOf: (_: string, at: string) =>
-        resolved.flatMap((one) => (one.address === at ? one.name : [])),
+        resolved.flatMap((entry) => (entry.address === at ? entry.name : [])),
     }
     const seen = { ...worldOf(store, forwarderOf(store)), hostId: host }
     return traceBetween(seen, { ...directoryOf(store, names), lookups }, { from: 'app', to })
@@ -372,7 +374,7 @@ test('the CLI cannot change the objects of a list, and warns before it replaces 
   const messages: string[] = []
   const { run } = openSession(client, false, { report: (message) => messages.push(message) })
   const chain = store.list('chain').find(({ id }) => isIngressChain(id))?.id
-  const rule = store.list('rule').find((one) => one.chain === chain)
+  const rule = store.list('rule').find((rule) => rule.chain === chain)
   const group = store.list('addressGroup')[0]
   const { revision } = store
   for (const command of [

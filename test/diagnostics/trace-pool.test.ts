@@ -15,7 +15,7 @@ test('a connection from the default source port does not hide a failing member',
   const site = await Site.open(
     (plan) => {
       for (const number of [1, 2]) plan.network(number)
-      for (const one of [client, open]) plan.container(one)
+      for (const endpoint of [client, open]) plan.container(endpoint)
       plan.container(closed, { policy: { ingress: [] } })
       plan.vip(vip, open, 80)
     },

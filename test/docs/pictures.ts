@@ -99,9 +99,9 @@ const names = [...new Set(text.match(/\b[a-z][\w.-]*\.(com|net|io|org)(?=:\d)/g)
 const upstream = new MockUpstream(
   Object.fromEntries(names.map((name, at) => [name, [server.replace(/1$/, String(at + 1))]])),
 )
-const engine = await Engine.start([], {}, async (one) => {
-  await one.run('hostname', 'node1')
-  await setResolvers(one, '127.0.0.53')
+const engine = await Engine.start([], {}, async (engine) => {
+  await engine.run('hostname', 'node1')
+  await setResolvers(engine, '127.0.0.53')
 })
 try {
   await upstream.listen('127.0.0.53', 53, hostNamespaceOf(engine))

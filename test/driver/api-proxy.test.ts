@@ -35,7 +35,9 @@ async function startProxy(
   await store.transact((draft) => publish(draft, endpoint, [mapping]))
   const [path, dockerSocket] = [join(dir, 'proxy/docker.sock'), join(dir, 'docker.sock')]
   if (serve !== undefined) {
-    const server = createServer({ allowHalfOpen: true }, (one) => serve(one.on('error', () => {})))
+    const server = createServer({ allowHalfOpen: true }, (socket) =>
+      serve(socket.on('error', () => {})),
+    )
     await once(server.listen(dockerSocket), 'listening')
     t.teardown(() => void server.close())
   }
@@ -184,7 +186,7 @@ test('Docker proxy: replacing ports preserves any other JSON', (t) => {
   })
   const property = fc.property(fc.array(container), fc.constantFrom(0, 2), (list, indent) => {
     const replacements = list.map((_, at) => (at % 2 === 0 ? [at] : undefined))
-    const expected = list.map((one, at) => ({ ...one, Ports: replacements[at] ?? one.Ports }))
+    const expected = list.map((entry, at) => ({ ...entry, Ports: replacements[at] ?? entry.Ports }))
     const result = replacePorts(JSON.stringify(list, null, indent), replacements)
     t.is(JSON.stringify(JSON.parse(result)), JSON.stringify(expected))
   })

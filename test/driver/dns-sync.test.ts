@@ -49,16 +49,16 @@ class FakeEngine extends FakeDocker {
   }
 
   override describe(id: string) {
-    const found = this.containers.find((one) => one.id === id)
+    const found = this.containers.find((container) => container.id === id)
     return found && this.#describe(found)
   }
 
   #describe({ id, name, endpoints }: DockerContainer, runs = true) {
     const Networks = Object.fromEntries(
-      endpoints.map((one) => [
-        one.networkName,
+      endpoints.map((endpoint) => [
+        endpoint.networkName,
         {
-          ...(runs && { NetworkID: one.network, EndpointID: one.id }),
+          ...(runs && { NetworkID: endpoint.network, EndpointID: endpoint.id }),
           Aliases: this.#aliases.get(id),
         },
       ]),
@@ -166,7 +166,7 @@ test('a description that is newer than the list is read again', async (t) => {
   // The container is disconnected when Docker describes it, and connected in both lists.
   await h1.docker.listContainers()
   const listed = h1.engine.containers.splice(0)
-  h1.engine.containers.push(...listed.map((one) => ({ ...one, endpoints: [] })))
+  h1.engine.containers.push(...listed.map((container) => ({ ...container, endpoints: [] })))
   await h1.names.loop.run()
   t.is(h1.engine.hosts(id), own)
   h1.engine.containers.splice(0, 1, ...listed)
@@ -190,7 +190,7 @@ test('a remote container resolves until it is deleted from the store', async (t)
   await h1.sync()
   t.is(h1.engine.hosts(id), own)
   t.deepEqual(
-    store.list('dockerName').filter((one) => one.id === dockerId(120)),
+    store.list('dockerName').filter((dockerName) => dockerName.id === dockerId(120)),
     [],
   )
 })

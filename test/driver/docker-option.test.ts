@@ -97,7 +97,8 @@ test('host_binding_ipv4 is the default address of published ports', async (t) =>
   const agent = await startAgent(t)
   await create(agent, { 'com.docker.network.bridge.host_binding_ipv4': '127.0.0.1' })
   await attach(agent, a, '10.1.0.2/24')
-  const published = () => agent.store.get('endpoint', a)?.publications.map((one) => one.hostAddress)
+  const published = () =>
+    agent.store.get('endpoint', a)?.publications.map((publication) => publication.hostAddress)
   const port = await freePort()
   await must(agent, 'ProgramExternalConnectivity', portsBody(red, a, [[port, 80]]))
   t.deepEqual(published(), ['127.0.0.1'])

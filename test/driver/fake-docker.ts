@@ -53,7 +53,9 @@ export class FakeDocker {
       this.#respond('networks', () => {
         this.expected = expected
         this.unchanged = unchanged.map(({ id }) => id)
-        return this.networks.map((one) => unchanged.find(({ id }) => id === one.id) ?? one)
+        return this.networks.map(
+          (network) => unchanged.find(({ id }) => id === network.id) ?? network,
+        )
       }),
     engine: () => this.#respond('engine', () => this.engine),
     hasAuthorization: () => this.#respond('authorization', () => false),
@@ -64,7 +66,10 @@ export class FakeDocker {
         this.stopped.map(({ id, endpoints }) => ({
           id,
           sharesNamespace: endpoints.length === 0,
-          networks: endpoints.map((one) => ({ id: one.network, name: one.networkName })),
+          networks: endpoints.map((endpoint) => ({
+            id: endpoint.network,
+            name: endpoint.networkName,
+          })),
         })),
       ),
     start: (id) => this.#respond(`start ${id}`, () => this.onStart(id)),
@@ -104,10 +109,10 @@ export class FakeDocker {
 
   /** Returns the output of `docker inspect`. */
   describe(id: string): object | undefined {
-    const found = [...this.containers, ...this.stopped].find((one) => one.id === id)
-    const networks = found?.endpoints.map((one) => [
-      one.networkName,
-      { NetworkID: one.network, EndpointID: one.id },
+    const found = [...this.containers, ...this.stopped].find((container) => container.id === id)
+    const networks = found?.endpoints.map((endpoint) => [
+      endpoint.networkName,
+      { NetworkID: endpoint.network, EndpointID: endpoint.id },
     ])
     const derived = found && {
       Name: `/${found.name}`,
@@ -120,7 +125,7 @@ export class FakeDocker {
   }
 
   count(request: string): number {
-    return this.requests.filter((one) => one === request).length
+    return this.requests.filter((received) => received === request).length
   }
 
   emit(event: DockerEvent): void {

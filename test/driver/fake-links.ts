@@ -101,7 +101,9 @@ export class FakeLinks implements Links {
   }
 
   removeAddress(name: string, cidr: string): void {
-    const at = this.#addresses.findIndex((one) => one.interface === name && one.cidr === cidr)
+    const at = this.#addresses.findIndex(
+      (assigned) => assigned.interface === name && assigned.cidr === cidr,
+    )
     if (at >= 0) this.#addresses.splice(at, 1)
   }
 

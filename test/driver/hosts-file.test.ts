@@ -69,7 +69,7 @@ test('a long list of names is split into several lines', (t) => {
     .split('\n')
   t.true(lines.length > 1 && lines.every(({ length }) => length < 512))
   t.deepEqual(
-    lines.flatMap((one) => one.split(' # ')[0]?.split(' ').slice(1) ?? []),
+    lines.flatMap((line) => line.split(' # ')[0]?.split(' ').slice(1) ?? []),
     names,
   )
   t.true(limits.lineLength < 512)
@@ -81,8 +81,8 @@ const byDocker = {
   delete: (text: string, name: string) =>
     text
       .split('\n')
-      .filter((one) => one !== '' && (one.startsWith('#') || !one.endsWith(`\t${name}`)))
-      .map((one) => `${one}\n`)
+      .filter((line) => line !== '' && (line.startsWith('#') || !line.endsWith(`\t${name}`)))
+      .map((line) => `${line}\n`)
       .join(''),
   update: (text: string, name: string) =>
     text.replaceAll(new RegExp(`(\\S*)(\\t${name})(\\s|\\.)`, 'g'), '10.1.0.8$2$3'),

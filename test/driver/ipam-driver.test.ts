@@ -101,7 +101,7 @@ test('a second network on a subnet releases the gateway that it was allocated', 
     await agent.call('IpamDriver.ReleasePool', { PoolID })
   }
   t.deepEqual(
-    agent.store.list('address').map((one) => one.address),
+    agent.store.list('address').map((address) => address.address),
     ['10.9.0.1'],
   )
 })

@@ -85,7 +85,7 @@ test('a container that no listing shows has a name once it has joined a network'
   await inspections.settled()
   t.is(docker.names.get(endpoint), 'job')
   t.deepEqual(
-    fake.requests.filter((one) => one.startsWith('describe')),
+    fake.requests.filter((request) => request.startsWith('describe')),
     [`describe ${container}`],
   )
 })

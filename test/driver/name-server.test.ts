@@ -14,7 +14,7 @@ function resolve(name: string, type: dns.RecordType, id = 7) {
   const question = dns.encode({ id, type: 'query', questions: [{ name, type }] })
   const bytes = respondToQuery(question, names) ?? Buffer.alloc(0)
   const { answers = [], flags = 0, flag_tc } = dns.decode(bytes)
-  const addresses = answers.map((one) => ('data' in one ? one.data : ''))
+  const addresses = answers.map((answer) => ('data' in answer ? answer.data : ''))
   return { addresses, code: flags & 0xf, isTruncated: flag_tc, size: bytes.length }
 }
 

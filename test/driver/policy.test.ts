@@ -114,7 +114,7 @@ test('every entry that cannot match is found', async (t) => {
   await create(first, 2, { 'org.midonet.ingress': [...loopback, 'app:80'].join(' ') })
   const found = store
     .list('endpoint')
-    .flatMap((one) => findUnusedEntries(store, one, { networkName: () => undefined }))
+    .flatMap((endpoint) => findUnusedEntries(store, endpoint, { networkName: () => undefined }))
   t.deepEqual(
     found.map(({ entry }) => entry),
     loopback,

@@ -55,8 +55,8 @@ test('all networks that the store lacks are one problem', async (t) => {
 
 test('a container without an endpoint is reported, unless Docker is starting or stopping it', async (t) => {
   const second = { id: dockerId(8), container: 'c2', addresses: ['10.1.0.3'] }
-  const listing = (one: typeof second) => [
-    { ...alive, endpoints: [{ id: first, container: 'c1', addresses: ['10.1.0.2'] }, one] },
+  const listing = (record: typeof second) => [
+    { ...alive, endpoints: [{ id: first, container: 'c1', addresses: ['10.1.0.2'] }, record] },
   ]
   const { fake, context, twice, problems, scope } = await start(t, listing(second))
   fake.descriptions.set('c2', { State: { Running: true } })
@@ -90,7 +90,7 @@ test('a port binding is a problem until an endpoint or Docker publishes it', asy
   t.regex(await problems(), /no network publishes 127\.0\.0\.1:8000-8010:80\/tcp, 53\/udp;/)
   await publish('127.0.0.1', 8003)
   t.regex(await problems(), /no network publishes 53\/udp;/)
-  fake.containers = fake.containers.map((one) => ({ ...one, published: ['53/udp'] }))
+  fake.containers = fake.containers.map((container) => ({ ...container, published: ['53/udp'] }))
   t.is(await problems(), '')
 })
 

@@ -63,7 +63,7 @@ async function setUp(t: ExecutionContext) {
     ...{ clock, scope, engine, file, started, run },
     fail(id: string, failure: Failure = {}) {
       const listed = dockerContainer(id, id, { endpoint: '', network: '' })
-      engine.stopped = [...engine.stopped.filter((one) => one.id !== id), listed]
+      engine.stopped = [...engine.stopped.filter((container) => container.id !== id), listed]
       engine.descriptions.set(id, descriptionOf(failure))
     },
     refuseCall: () => driverCalls.emit({ call: 'Join', outcome: 'error', seconds: 0 }),
@@ -113,7 +113,9 @@ test('only containers whose policy wants it are started, and the other reports e
   t.deepEqual(started.sort(), ['always', 'on-failure', 'unless-stopped'])
   t.is(repairsOf(scope).length, 3)
   const reported = async () =>
-    (await scope.health.problems()).map((one) => one.code === failed && one.container).sort()
+    (await scope.health.problems())
+      .map((problem) => problem.code === failed && problem.container)
+      .sort()
   t.deepEqual(await reported(), ['conflicting', 'finished', 'never-run', 'no'])
   await clock.advance(limits.reportMs)
   t.deepEqual(await reported(), ['conflicting'])

@@ -293,7 +293,7 @@ test('a socket that cannot be recreated is a problem until it can', async (t) =>
   rmSync(folder, { recursive: true })
   writeFileSync(folder, '')
   const failing = async () =>
-    (await scope.health.problems()).flatMap((one) => ('task' in one ? one.task : []))
+    (await scope.health.problems()).flatMap((problem) => ('task' in problem ? problem.task : []))
   await eventually(t, failing, ['plugin-socket'])
   rmSync(folder)
   await eventually(t, failing, [])

@@ -211,7 +211,7 @@ test('an unlisted service or task is served until Docker confirms its deletion',
   const { context, store, scope, clock, fake, pass } = await startWatch(t)
   await create(context)
   const members = () => store.list('poolMember').map(({ address }) => address)
-  const inspections = () => fake.requests.filter((one) => one.includes(' '))
+  const inspections = () => fake.requests.filter((request) => request.includes(' '))
   fake.services = [service(task('one', 2), task('two', 3))]
   await pass()
   t.deepEqual([members(), inspections()], [['10.110.0.2', '10.110.0.3'], []])

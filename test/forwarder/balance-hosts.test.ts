@@ -113,7 +113,7 @@ function trackedBy(
   first: number,
 ): string {
   const entries = () =>
-    cluster.hosts.reduce((sum, one) => sum + one.forwarder.topology.state.size, 0)
+    cluster.hosts.reduce((sum, host) => sum + host.forwarder.topology.state.size, 0)
   const before = entries()
   for (let port = first; port < first + 5; port++)
     if (open(cluster, from(at, vip, port)) === undefined) return 'none'
@@ -125,7 +125,7 @@ test('new connections cause no upcall if the client and the members are on one h
   const { datapath, forwarder } = cluster.host('h1')
   const before = datapath.counters().upcalls
   const got = Array.from({ length: 200 }, (_, n) => open(cluster, from('c1', 'pair', 40_000 + n)))
-  t.deepEqual(new Set(got.map((one) => one?.at).sort()), new Set(['m1', 'm2']))
+  t.deepEqual(new Set(got.map((packet) => packet?.at).sort()), new Set(['m1', 'm2']))
   const upcalls = datapath.counters().upcalls - before
   t.true(upcalls <= 12, `${upcalls} upcalls`)
   open(cluster, from('c1', 'pair', 40_000))
@@ -156,11 +156,12 @@ const disruptions: Record<string, (cluster: Cluster) => void> = {
   'm1 serves both VIPs': (cluster) => cluster.put(memberOf('m1', 'single', 81)),
 }
 for (const host of hosts)
-  for (const id of names) disruptions[`${id} moves to ${host}`] = (one) => one.bind(id, host)
+  for (const id of names)
+    disruptions[`${id} moves to ${host}`] = (cluster) => cluster.bind(id, host)
 
 function moveAll(cluster: Cluster, host: string): void {
   const all = cluster.topology.list('binding')
-  cluster.put(...all.map((one) => put('binding', { ...one, host })))
+  cluster.put(...all.map((binding) => put('binding', { ...binding, host })))
 }
 
 const anyStep = fc.oneof(

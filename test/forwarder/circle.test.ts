@@ -60,7 +60,7 @@ const mirrors: fc.Arbitrary<Item[]> = fc
     }),
     { maxLength: 4 },
   )
-  .map((all) => all.map((one, at) => put('mirror', { id: `mirror-${at}`, ...one })))
+  .map((all) => all.map((mirror, at) => put('mirror', { id: `mirror-${at}`, ...mirror })))
 
 const packets = fc.array(
   fc

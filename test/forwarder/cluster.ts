@@ -88,7 +88,7 @@ export class Cluster {
   }
 
   host(name: string): Host {
-    const found = this.hosts.find((one) => one.name === name)
+    const found = this.hosts.find((host) => host.name === name)
     if (found === undefined) throw new ReferenceError(`no host ${name}`)
     return found
   }

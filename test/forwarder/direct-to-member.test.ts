@@ -44,7 +44,7 @@ test('a direct connection to a member needs no agent', async (t) => {
   const site = await Site.open(
     (plan) => {
       for (const number of [1, 2]) plan.network(number)
-      for (const one of [client, member]) plan.container(one)
+      for (const endpoint of [client, member]) plan.container(endpoint)
       plan.vip('10.200.0.1', member, 80)
     },
     memoryWorld(new MemoryDatapath({ guard: true, ct: true })),
@@ -149,7 +149,11 @@ for (const ct of [true, false])
 
     test(`the client may be a member of another pool: ${variant}`, (t) => {
       const net = worldOf(ct)
-      const requests = requestsOf(protocol).map((one) => ({ ...one, at: 'near', src: '10.1.0.4' }))
+      const requests = requestsOf(protocol).map((packet) => ({
+        ...packet,
+        at: 'near',
+        src: '10.1.0.4',
+      }))
       const ports = exchange(t, net, requests, tcpSyn)
       t.deepEqual(exchange(t, net, requests, tcpAck), ports)
     })

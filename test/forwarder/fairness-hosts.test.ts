@@ -106,7 +106,7 @@ function reaches(cluster: Cluster, from: TestEndpoint, segment: Segment = {}): b
   const ports = `(src=${port},dst=80)`
   const transport = segment.isUdp ? `udp${ports}` : `tcp${ports},tcp_flags(${flags})`
   const bytes = frame(`eth(src=${macOf(from)},dst=${macOf(next)}),${ip},${transport}`)
-  return cluster.exchange(from.id, bytes, 5).some((one) => one.interface === to.id)
+  return cluster.exchange(from.id, bytes, 5).some((delivery) => delivery.interface === to.id)
 }
 
 /** Sends twenty SYNs and returns how many reach the target. */
@@ -118,7 +118,7 @@ function flood(cluster: Cluster, from: TestEndpoint, segment: Segment = {}): num
 /** Returns the open and rejected connections on the target's host, by the port that they count against. */
 function counts(cluster: Cluster): Record<string, readonly number[]> {
   const { portConnections } = cluster.host('h1').forwarder.status()
-  return Object.fromEntries(portConnections.map((one) => [one.port, [one.open, one.refused]]))
+  return Object.fromEntries(portConnections.map((use) => [use.port, [use.open, use.refused]]))
 }
 
 /** Returns the number of entries on the target's host by their owner, with the provisional ones. */
@@ -224,12 +224,12 @@ test('senders beyond the bound count against the target until idle senders expir
     (_, at): TestEndpoint => ({ id: `s${at}`, network: 1, number: 100 + at }),
   )
   cluster.put(
-    ...many.flatMap((one, at) => [
-      portOf(one),
-      put('binding', { id: one.id, host: 'h2', interface: one.id, tunnelKey: 100 + at }),
+    ...many.flatMap((endpoint, at) => [
+      portOf(endpoint),
+      put('binding', { id: endpoint.id, host: 'h2', interface: endpoint.id, tunnelKey: 100 + at }),
     ]),
   )
-  t.true(many.every((one) => reaches(cluster, one, { flags: tcpRst })))
+  t.true(many.every((endpoint) => reaches(cluster, endpoint, { flags: tcpRst })))
   t.true(reaches(cluster, beside))
   t.true(reaches(cluster, beside2, { isUdp: true }))
   t.deepEqual(owners(cluster), { beside: 1, target: 1 })
@@ -265,14 +265,14 @@ const anyEvent = fc.oneof(
 )
 type ClusterEvent = typeof anyEvent extends fc.Arbitrary<infer T> ? T : never
 
-function applyEvent(cluster: Cluster, one: ClusterEvent): void {
-  if (one.kind === 'move') cluster.bind(one.station.id, one.host)
-  if (one.kind === 'declare') cluster.put(portOf(one.station))
-  if (one.kind === 'forget') cluster.put(portOf(one.station, { stations: [] }))
-  if (one.kind === 'link') cluster.put(...linkOf(2))
-  if (one.kind === 'unlink') for (const id of ['r-2', 'blue-r']) cluster.remove('port', id)
-  if (one.kind !== 'send') return
-  const { station: endpoint, claimed, family } = one
+function applyEvent(cluster: Cluster, event: ClusterEvent): void {
+  if (event.kind === 'move') cluster.bind(event.station.id, event.host)
+  if (event.kind === 'declare') cluster.put(portOf(event.station))
+  if (event.kind === 'forget') cluster.put(portOf(event.station, { stations: [] }))
+  if (event.kind === 'link') cluster.put(...linkOf(2))
+  if (event.kind === 'unlink') for (const id of ['r-2', 'blue-r']) cluster.remove('port', id)
+  if (event.kind !== 'send') return
+  const { station: endpoint, claimed, family } = event
   reaches(cluster, endpoint, { family, src: (family === 4 ? ipOf : ip6Of)(claimed) })
 }
 
@@ -281,8 +281,8 @@ test('after any change each flow counts against the same port as a fresh simulat
   const property = fc.property(fc.array(anyEvent, { maxLength: 30, size: 'max' }), (all) => {
     const cluster = world()
     const { datapath, forwarder } = cluster.host('h1')
-    for (const one of all) {
-      applyEvent(cluster, one)
+    for (const event of all) {
+      applyEvent(cluster, event)
       for (const flow of datapath.flows()) {
         const text = formatFlow(flow, flow.actions ?? [])
         const now = simulate(forwarder.topology, flow.key, sim) === 'drop' ? [] : flowActions(sim)

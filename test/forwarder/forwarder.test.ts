@@ -147,7 +147,7 @@ test('a flood with too many actions for a flow still reaches all ports', (t) => 
   })
   world.put(...bridgeOf(101))
   const sent = world.send('if0', eth(1, broadcast))
-  t.is(new Set(sent.map((one) => one.interface)).size, 100)
+  t.is(new Set(sent.map((sent) => sent.interface)).size, 100)
   t.is(sent.length, 100)
   t.is(world.forwarder.status().flows, 0)
   t.true((world.forwarder.status().refused.E2BIG ?? 0) > 0)
@@ -254,7 +254,7 @@ test('the ARP queue is bounded, and all queued packets are released', (t) => {
   t.is(world.forwarder.status().dropsByCode['neighbor-queue-full'], 36 + 400 - 192)
   const sent = world.wait(3_300)
   t.is(world.forwarder.status().parked, 0)
-  t.is(sent.filter((one) => one.interface === 'if1').length, 100)
+  t.is(sent.filter((sent) => sent.interface === 'if1').length, 100)
   t.is(world.forwarder.status().icmpErrorsHeld, 156)
 })
 
@@ -268,7 +268,7 @@ test('queued packets are forwarded in order when the neighbour replies', (t) => 
   )
   const sent = world.send('if2', reply)
   t.deepEqual(
-    sent.map((one) => [one.interface, one.frame[35]]),
+    sent.map((sent) => [sent.interface, sent.frame[35]]),
     [1, 2, 3, 4, 5].map((n) => ['if2', n]),
   )
 })
@@ -281,7 +281,7 @@ test('a queued packet is forwarded when its neighbour is declared, and dropped w
   const port = world.topology.get('port', 'q2')
   if (port?.kind === 'router')
     world.put(put('port', { ...port, neighbors: [{ address: '10.2.0.50', mac: mac(0x50) }] }))
-  t.is(world.takeSent().filter((one) => one.interface === 'if2').length, 1)
+  t.is(world.takeSent().filter((sent) => sent.interface === 'if2').length, 1)
   world.send('if1', udp('10.2.0.51'))
   world.remove('binding', 'q1')
   world.remove('port', 'q1')
@@ -298,7 +298,7 @@ test('a queued packet installs no flow if its interface has disappeared', (t) =>
   const port = world.topology.get('port', 'q2')
   if (port?.kind === 'router')
     world.put(put('port', { ...port, neighbors: [{ address: '10.2.0.50', mac: mac(0x50) }] }))
-  t.is(world.takeSent().filter((one) => one.interface === 'if2').length, 1)
+  t.is(world.takeSent().filter((sent) => sent.interface === 'if2').length, 1)
   t.is(world.forwarder.status().flows, 0)
 })
 

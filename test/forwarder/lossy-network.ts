@@ -67,12 +67,12 @@ export class LossyNetwork {
 
   #next(endMs: number): Underway | undefined {
     let first: Underway | undefined
-    for (const one of this.#underway) {
-      if (one.atMs > endMs) continue
-      const isEarlier = first === undefined || one.atMs < first.atMs
-      if (isEarlier || (one.atMs === first?.atMs && one.order < first.order)) first = one
+    for (const packet of this.#underway) {
+      if (packet.atMs > endMs) continue
+      const isEarlier = first === undefined || packet.atMs < first.atMs
+      if (isEarlier || (packet.atMs === first?.atMs && packet.order < first.order)) first = packet
     }
-    if (first !== undefined) this.#underway = this.#underway.filter((one) => one !== first)
+    if (first !== undefined) this.#underway = this.#underway.filter((packet) => packet !== first)
     return first
   }
 

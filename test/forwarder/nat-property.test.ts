@@ -81,9 +81,9 @@ class Clients {
   }
 
   close(from: string): void {
-    for (const [name, one] of this.#open) {
-      if (one.from !== from) continue
-      this.#made.send(from, segment(from, one.port, rst))
+    for (const [name, connection] of this.#open) {
+      if (connection.from !== from) continue
+      this.#made.send(from, segment(from, connection.port, rst))
       this.#open.delete(name)
     }
     for (const [port, { name }] of this.#owners)
@@ -97,38 +97,38 @@ class Clients {
   }
 }
 
-function take(made: Cluster, clients: Clients, one: Step): void {
-  switch (one.kind) {
+function take(made: Cluster, clients: Clients, step: Step): void {
+  switch (step.kind) {
     case 'open':
-      for (let left = one.count; left > 0; left--) clients.open(one.from)
+      for (let left = step.count; left > 0; left--) clients.open(step.from)
       return
     case 'close':
-      clients.close(one.from)
+      clients.close(step.from)
       return
     case 'move':
       // A host that is disconnected from the store would miss the move.
-      if (hosts.every((name) => made.store.reaches(name))) made.bind(one.from, one.host)
+      if (hosts.every((name) => made.store.reaches(name))) made.bind(step.from, step.host)
       made.run(2_000, 50)
       return
     case 'restart':
       clients.keepAlive()
-      made.restart(one.host)
-      if (made.store.reaches(one.host)) announce(made, one.host)
+      made.restart(step.host)
+      if (made.store.reaches(step.host)) announce(made, step.host)
       made.run(3_000, 50)
       return
     case 'disconnect':
-      made.disconnect(one.host)
+      made.disconnect(step.host)
       // The gateway must stay alive to provide egress.
-      if (one.host !== 'h2') expire(made, one.host)
+      if (step.host !== 'h2') expire(made, step.host)
       return
     case 'reconnect':
-      made.reconnect(one.host)
-      announce(made, one.host)
+      made.reconnect(step.host)
+      announce(made, step.host)
       made.run(50)
       return
     case 'rest':
       clients.keepAlive()
-      made.run(one.ms, 1_000)
+      made.run(step.ms, 1_000)
   }
 }
 
@@ -148,7 +148,7 @@ for (const earlier of [['h1'], ['h1', 'h2']])
       { kind: 'disconnect', host: 'h1' },
       { kind: 'open', from: 'in4', count: 2 },
     ]
-    for (const one of steps) take(made, clients, one)
+    for (const step of steps) take(made, clients, step)
     t.is(clients.opened, 3)
   })
 
@@ -167,8 +167,8 @@ test('no two hosts allocate the same port, and all blocks are released', (t) => 
         network: { seed, loss: 0.1, repeat: 0.1, delayMs: 20 },
       })
       const clients = new Clients(made)
-      for (const one of steps) {
-        take(made, clients, one)
+      for (const step of steps) {
+        take(made, clients, step)
         checkBlocks(made)
       }
       for (const name of hosts) take(made, clients, { kind: 'reconnect', host: name })

@@ -85,7 +85,9 @@ export function sendReply(made: Cluster, dstPort: number, ms = 20): string[] {
 
 /** Returns the number of ports in a host's stored blocks, excluding its reserve. */
 export function heldBy(made: Cluster, host: string): number {
-  const shares = made.topology.list('natShare').filter((one) => one.host === host && one.zone)
+  const shares = made.topology
+    .list('natShare')
+    .filter((natShare) => natShare.host === host && natShare.zone)
   return countPorts(shares.flatMap(({ blocks }) => blocks))
 }
 

@@ -40,9 +40,9 @@ function pair(underlay: PathOptions) {
     probeNow: () => a.probeNow(nowMs),
     run(ms: number) {
       for (const endMs = nowMs + ms; nowMs < endMs; nowMs += 50) {
-        for (const one of [a, b]) {
-          one.refreshHosts(nowMs)
-          one.tick(nowMs)
+        for (const prober of [a, b]) {
+          prober.refreshHosts(nowMs)
+          prober.tick(nowMs)
         }
         const due = queue.filter(({ dueMs }) => dueMs <= nowMs).length
         for (const { deliver } of queue.splice(0, due)) deliver()

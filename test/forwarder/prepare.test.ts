@@ -191,7 +191,8 @@ for (const [kind, policy] of Object.entries(senders))
         (plan) => {
           for (const number of [1, 2]) plan.network(number)
           plan.container(hostile, { policy })
-          for (const one of [web, routed]) plan.container(one, { policy: { ingress: [] } })
+          for (const endpoint of [web, routed])
+            plan.container(endpoint, { policy: { ingress: [] } })
           if (isMember) plan.vip('10.200.0.1', hostile, 80)
         },
         memoryWorld(new MemoryDatapath({ guard: true })),

@@ -272,7 +272,7 @@ test('denied egress gets an error at once, and denied ingress gets none', async 
   const responses = (from: typeof web, to: typeof web, protocol: number, at: 'ip' | 'ip6') => {
     const header = protocol === 6 ? build.tcp(5, 80, tcpSyn) : build.udp(5, 80)
     const frame = build.ethernet(from.mac, to.mac, build.ip(from[at], to[at], protocol, header))
-    return [frame, frame].flatMap((one) => site.inject(from, one)).map(({ name }) => name)
+    return [frame, frame].flatMap((copy) => site.inject(from, copy)).map(({ name }) => name)
   }
   for (const at of ['ip', 'ip6'] as const)
     for (const protocol of [6, 17]) {

@@ -35,7 +35,7 @@ async function open(write: (plan: Plan) => void, { flowLimit = 65_000, ct = true
 test('lists of 256 subnets of any length are fully prepared beside 30 containers', async (t) => {
   t.timeout(120_000)
   const subnets = manySubnets(256)
-  const entries = subnets.map((one) => `${one}:443`)
+  const entries = subnets.map((subnet) => `${subnet}:443`)
   const numbers = Array.from({ length: 15 }, (_, at) => 10 + at)
   const { site, datapath, problems } = await open((plan) => {
     plan.container(client, { policy: { egress: entries } })
@@ -66,9 +66,9 @@ test('port ranges in one block are all prepared', async (t) => {
   const ranges = ['8000-8010', '8080-8090', '9000-14000', '15000-20000']
   const { site } = await open((plan) => {
     plan.container(client, { name: 'client' })
-    plan.container(server, { policy: { ingress: ranges.map((one) => `client:${one}`) } })
+    plan.container(server, { policy: { ingress: ranges.map((range) => `client:${range}`) } })
   })
-  const ends = ranges.flatMap((one) => one.split('-').map(Number))
+  const ends = ranges.flatMap((range) => range.split('-').map(Number))
   const tried = ends.flatMap((port) => [port - 1, port, port + 1])
   t.deepEqual(
     tried.filter((port) => new Talk(site, client, server, port).opens()),
@@ -81,7 +81,7 @@ for (const ct of [true, false])
     test(`a pool member keeps its own traffic: port ${port}, ${ct ? 'ct' : 'flow state'}`, async (t) => {
       const { site, datapath } = await open(
         (plan) => {
-          for (const one of [client, server]) plan.container(one)
+          for (const endpoint of [client, server]) plan.container(endpoint)
           plan.vip('10.9.0.1', server, port)
         },
         { ct },
@@ -106,11 +106,11 @@ test('an idle connection does not need the agent after its rules have changed', 
     plan.container(server, { groups: ['web'] })
   })
   const talks = [80, 81].map((port) => new Talk(site, client, server, port))
-  t.true(talks.every((one) => one.opens()))
+  t.true(talks.every((talk) => talk.opens()))
   await site.change((plan) => plan.group('web', ['accept', ports(80)], ['accept', ports(82)]))
   problems()
   t.deepEqual(
-    talks.map((one) => one.continues()),
+    talks.map((talk) => talk.continues()),
     [true, false],
   )
 })
@@ -119,12 +119,12 @@ test('a container that a bound leaves unprepared is named, and prepared when roo
   const crowd = Array.from({ length: 12 }, (_, at) => endpointAt(1, 10 + at))
   const { site, problems } = await open(
     (plan) => {
-      for (const one of crowd) plan.container(one)
+      for (const endpoint of crowd) plan.container(endpoint)
     },
     { flowLimit: 1_000 },
   )
   await site.change((plan) => {
-    for (const one of [client, server]) plan.container(one)
+    for (const endpoint of [client, server]) plan.container(endpoint)
   })
   const [problem] = problems()
   t.like(problem, { code: 'flows-unprepared', bound: 'flows' })
@@ -174,7 +174,7 @@ const tracked = [
   ['`internet` on an internal network', 'internal', { ingress: ['internet:81'] }],
   ['a port range on an internal network', 'internal', { ingress: range, egress: range }],
   ['a port range in NAT mode', 'nat', { ingress: range }],
-  ['many subnets in NAT mode', 'nat', { egress: manySubnets(20).map((one) => `${one}:443`) }],
+  ['many subnets in NAT mode', 'nat', { egress: manySubnets(20).map((subnet) => `${subnet}:443`) }],
 ] as const
 
 for (const [name, kind, policy] of tracked)

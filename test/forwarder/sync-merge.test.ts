@@ -38,7 +38,7 @@ class Host {
   }
 
   records(nowMs: number): EntryRecord[] {
-    return [...this.state.entries()].flatMap((one) => recordOf(one, this.zone, nowMs) ?? [])
+    return [...this.state.entries()].flatMap((entry) => recordOf(entry, this.zone, nowMs) ?? [])
   }
 
   receive(record: EntryRecord, from: string, number: number, nowMs: number) {
@@ -181,7 +181,7 @@ test('after a full exchange all hosts have the same entries, without duplicate t
         const records = host.records(nowMs)
         const sent = ++number
         // Every third message is late.
-        const deliver = () => records.map((one) => other.receive(one, host.name, sent, nowMs))
+        const deliver = () => records.map((record) => other.receive(record, host.name, sent, nowMs))
         if (sent % 3 === 0) late.push(deliver)
         else deliver()
       }

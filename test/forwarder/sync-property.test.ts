@@ -96,30 +96,34 @@ function run(steps: readonly Step[], seed: number): { arrived: number; sent: num
     const packet = { src: addresses[from] ?? '', dst: server, srcPort: port, dstPort: 80 }
     return world.exchange(from, frame({ from, ...packet, flags }), 2_500)
   }
-  for (const one of steps) {
+  for (const step of steps) {
     for (const [name, { openingMs }] of known)
       if (openingMs !== undefined && world.nowMs - openingMs > halfOpenMs) known.delete(name)
-    switch (one.kind) {
+    switch (step.kind) {
       case 'request': {
-        const name = `${one.from}:${one.port}`
+        const name = `${step.from}:${step.port}`
         const existing = known.get(name)
         const openingMs = world.nowMs
-        const [out] = send(one, existing === undefined ? 2 : 16)
+        const [out] = send(step, existing === undefined ? 2 : 16)
         if (out === undefined) throw new Fault(`${name}: no packet was sent`)
         const nat = sourceOf(out)
         if (existing !== undefined && existing.nat !== nat)
           throw new Fault(`${name} was ${existing.nat}, is ${nat}`)
         for (const [other, { nat: taken }] of known)
           if (taken === nat && other !== name) throw new Fault(`${name} and ${other} are ${nat}`)
-        known.set(name, existing ?? { from: one.from, port: one.port, nat, openingMs })
+        known.set(name, existing ?? { from: step.from, port: step.port, nat, openingMs })
         break
       }
       case 'reply': {
         const all = [...known.values()]
-        const meant = all[one.which % Math.max(1, all.length)]
+        const meant = all[step.which % Math.max(1, all.length)]
         if (meant === undefined) break
         const packet = { src: server, dst: publicAddress, srcPort: 80, dstPort: meant.nat }
-        const arrived = world.exchange(one.by, frame({ from: one.by, ...packet, flags: 18 }), 2_500)
+        const arrived = world.exchange(
+          step.by,
+          frame({ from: step.by, ...packet, flags: 18 }),
+          2_500,
+        )
         count.sent++
         if (arrived.length === 0) break
         count.arrived++
@@ -132,16 +136,16 @@ function run(steps: readonly Step[], seed: number): { arrived: number; sent: num
         break
       }
       case 'restart':
-        world.restart(one.host)
+        world.restart(step.host)
         break
       case 'move':
-        world.bind(one.port, one.to)
+        world.bind(step.port, step.to)
         break
       case 'reroute':
-        world.put(defaultRoute(one.to))
+        world.put(defaultRoute(step.to))
         break
       case 'rest':
-        world.run(one.ms, one.ms > 10_000 ? 250 : 5)
+        world.run(step.ms, step.ms > 10_000 ? 250 : 5)
     }
   }
   return count

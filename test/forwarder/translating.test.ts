@@ -65,9 +65,9 @@ test('members get connections in proportion to their weights', (t) => {
   const got = Array.from({ length: 400 }, (_, n) =>
     open(net, from('to members on another network', 40_000 + n)),
   )
-  const light = got.filter((one) => one?.at === 'far1').length
+  const light = got.filter((packet) => packet?.at === 'far1').length
   t.true(light > 70 && light < 130, `${light} of 400`)
-  t.is(got.filter((one) => one?.at === 'far2').length, 400 - light)
+  t.is(got.filter((packet) => packet?.at === 'far2').length, 400 - light)
 })
 
 test('a new agent keeps all flows and connections, without any upcall', (t) => {
@@ -75,12 +75,12 @@ test('a new agent keeps all flows and connections, without any upcall', (t) => {
   const requests = Object.values(natPaths).map(
     (path): Packet => ({ ...path, protocol: 'udp', srcPort: 40_000 }),
   )
-  const arrived = requests.map((one) => open(net, one) ?? t.fail('not opened'))
-  for (const one of requests) open(net, one)
+  const arrived = requests.map((packet) => open(net, packet) ?? t.fail('not opened'))
+  for (const packet of requests) open(net, packet)
   const before = net.upcalls
   net.world.restart()
   t.deepEqual(
-    requests.map((one) => open(net, one)),
+    requests.map((packet) => open(net, packet)),
     arrived,
   )
   t.is(net.upcalls, before)
@@ -89,7 +89,7 @@ test('a new agent keeps all flows and connections, without any upcall', (t) => {
 test('deleting a port removes only its connections', (t) => {
   const net = new TranslatingWorld()
   const [mine, other] = [from('a to the outside', 40_000), from('b to the outside', 40_001)]
-  const arrived = [mine, other].map((one) => open(net, one) ?? t.fail('not opened'))
+  const arrived = [mine, other].map((packet) => open(net, packet) ?? t.fail('not opened'))
   const { world } = net
   const list = () => listConnections(world.datapath, world.forwarder.topology, world.nowMs)
   t.regex(list(), /reply=\(src=8.8.8.8,dst=169.254.1.2,.*kept=datapath,port=up,from=a$/m)

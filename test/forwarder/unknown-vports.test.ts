@@ -29,7 +29,8 @@ function withEmptyStore(): World {
   return world
 }
 
-const leaves = (sent: readonly { readonly interface: string }[]) => sent.map((one) => one.interface)
+const leaves = (sent: readonly { readonly interface: string }[]) =>
+  sent.map((frame) => frame.interface)
 
 test('containers that are missing from the store keep communicating', (t) => {
   const world = withEmptyStore()

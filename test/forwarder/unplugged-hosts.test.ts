@@ -17,7 +17,7 @@ test('other hosts use another route when a gateway has lost its interface', (t) 
   const sent = () => {
     vms.send(client, '198.51.100.1', 0)
     cluster.run(20)
-    return cluster.delivered.splice(0).map((one) => one.interface)
+    return cluster.delivered.splice(0).map((delivery) => delivery.interface)
   }
   t.deepEqual(sent(), ['up-h1'])
   cluster.host('h1').datapath.loseInterface('up-h1')

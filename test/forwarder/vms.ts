@@ -47,7 +47,9 @@ export class Vms {
 
   /** Sends a datagram through the gateway. Returns the ports that receive it within `withinMs`. */
   send(from: Vm, to: string, withinMs = 200): string[] {
-    const [own = ''] = from.addresses.filter((one) => one.includes(':') === to.includes(':'))
+    const [own = ''] = from.addresses.filter(
+      (address) => address.includes(':') === to.includes(':'),
+    )
     const eth = `eth(src=${from.mac},dst=${from.gateway})`
     const text = to.includes(':')
       ? `${eth},eth_type(0x86dd),ipv6(src=${own},dst=${to},proto=17,tclass=0,hlimit=64,frag=no),udp(src=7,dst=7)`
@@ -80,10 +82,10 @@ export class Vms {
   run(ms: number): void {
     const { delivered } = this.#cluster
     for (let left = ms; left > 0; left -= 5) {
-      for (const one of delivered.splice(0)) this.#take(one)
+      for (const delivery of delivered.splice(0)) this.#take(delivery)
       this.#cluster.run(5)
     }
-    for (const one of delivered.splice(0)) this.#take(one)
+    for (const delivery of delivered.splice(0)) this.#take(delivery)
   }
 
   #take({ interface: port, frame: bytes }: Delivered): void {
@@ -108,7 +110,7 @@ export class Vms {
     }
     const solicitation = key[8] === 0x86dd ? readNeighborMessage(bytes) : undefined
     if (solicitation?.kind === 'neighborSolicitation') {
-      if (addresses.some((one) => parseIpv6(one) === solicitation.target))
+      if (addresses.some((address) => parseIpv6(address) === solicitation.target))
         this.#cluster.send(
           port,
           buildNeighborAdvertisement(solicitation, { mac: parseMac(mac) ?? 0, isRouter: false }),

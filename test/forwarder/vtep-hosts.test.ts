@@ -66,7 +66,7 @@ function world() {
           .host(host)
           .datapath.inject('mt-vxlan', bytes.slice(), { id, src: switchAddress(from) })
     cluster.run(20)
-    return cluster.delivered.map((one) => one.interface).sort()
+    return cluster.delivered.map((delivery) => delivery.interface).sort()
   }
   return { cluster, vms, client, assign, send }
 }
@@ -90,8 +90,8 @@ test('floods arrive once at all others, and unicasts at one, while proxies and m
   const step = fc.tuple(role, role, fc.option(fc.constantFrom(...hosts)))
   const property = fc.property(fc.array(step, { minLength: 2, maxLength: 4 }), (steps) => {
     const { cluster, assign, send } = world()
-    for (const [one, other, restarted] of steps) {
-      assign(4, one)
+    for (const [first, other, restarted] of steps) {
+      assign(4, first)
       assign(5, other)
       if (restarted !== null) cluster.restart(restarted)
       for (const from of numbers) {

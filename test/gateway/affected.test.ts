@@ -31,7 +31,7 @@ const addNetwork: Step = (draft, pick, n) => {
   ]
   const sibling = draft
     .list('network')
-    .find((one) => one.router === router && one.subnets[0]?.subnet === subnet)
+    .find((network) => network.router === router && network.subnets[0]?.subnet === subnet)
   const scope = owner === 'swarm' ? { swarm: true } : { host: owner }
   if (sibling !== undefined) {
     const { host: _, swarm: __, ...shared } = sibling
@@ -129,7 +129,7 @@ function statesOf(reader: Reader, id: string) {
   const { uplinks, portMappings } = desiredState(reader, id)
   return (router: string) => {
     const name = interfaceFor(id, router)
-    return [...uplinks, ...portMappings].filter((one) => one.interface === name)
+    return [...uplinks, ...portMappings].filter((link) => link.interface === name)
   }
 }
 

@@ -165,7 +165,7 @@ class ModelDaemon {
   #place = 'top'
 
   run(lines: readonly string[]): void {
-    for (const line of lines.map((one) => one.trim())) this.#take(line)
+    for (const line of lines.map((line) => line.trim())) this.#take(line)
   }
 
   #take(line: string): void {
@@ -185,7 +185,7 @@ class ModelDaemon {
     }
     // These statements are stored in their negated form.
     const kept = ['ebgp-requires-policy', 'default ipv4-unicast', 'network import-check']
-    const isOff = line.startsWith('no ') && !kept.some((one) => line.endsWith(one))
+    const isOff = line.startsWith('no ') && !kept.some((ending) => line.endsWith(ending))
     const text = isOff ? line.slice(3) : line
     // FRR keeps the settings of a family that no peer uses, and they have no effect.
     if (text.startsWith('maximum-paths')) return
@@ -239,10 +239,10 @@ test('incremental commands change any configuration into any other', (t) => {
 test('unchanged sessions are not disturbed', (t) => {
   t.notThrows(() =>
     fc.assert(
-      fc.property(anyConfig, anyPeer, (one, peer) => {
-        const peers = one.peers.filter(({ address }) => address !== peer.address)
+      fc.property(anyConfig, anyPeer, (speaker, peer) => {
+        const peers = speaker.peers.filter(({ address }) => address !== peer.address)
         const commands =
-          changesBetween({ ...one, peers }, { ...one, peers: [...peers, peer] }) ?? []
+          changesBetween({ ...speaker, peers }, { ...speaker, peers: [...peers, peer] }) ?? []
         const about = commands.filter((text) => text.includes('neighbor '))
         return about.every((text) => text.includes(`neighbor ${peer.address} `))
       }),

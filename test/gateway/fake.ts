@@ -58,7 +58,9 @@ export class FakeHost {
       this.emit({ kind: 'address', ...address, isRemoved: false })
     },
     removeAddress: (name, cidr) => {
-      this.#addresses = this.#addresses.filter((one) => one.interface !== name || one.cidr !== cidr)
+      this.#addresses = this.#addresses.filter(
+        (assigned) => assigned.interface !== name || assigned.cidr !== cidr,
+      )
       this.emit({ kind: 'address', interface: name, cidr, isRemoved: true })
     },
     addresses: () => this.#dump(this.#addresses.filter(({ cidr }) => !cidr.includes(':'))),
@@ -68,7 +70,8 @@ export class FakeHost {
       this.emit({ kind: 'route', route, isRemoved: false })
     },
     removeRoute: (route) => {
-      const isOther = (one: HostRoute) => one.dst !== route.dst || one.interface !== route.interface
+      const isOther = (other: HostRoute) =>
+        other.dst !== route.dst || other.interface !== route.interface
       this.#routes = this.#routes.filter(isOther)
       this.emit({ kind: 'route', route, isRemoved: true })
     },
@@ -179,7 +182,7 @@ export class FakeHost {
     this.emit({ kind: 'link', before: this.#links.get(name), link: undefined })
     this.#links.delete(name)
     this.#routes = this.#routes.filter((route) => route.interface !== name)
-    this.#addresses = this.#addresses.filter((one) => one.interface !== name)
+    this.#addresses = this.#addresses.filter((assigned) => assigned.interface !== name)
   }
 
   #change(name: string, change: Partial<Link>): void {

@@ -22,7 +22,7 @@ test('an internal subnet is routed only while nothing else uses it, and never fo
     await gateway.settled(store.revision)
     const { uplinks } = gateway.ruleInputs().state
     return machine.links.routes().flatMap(({ dst, interface: name }) => {
-      const uplink = uplinks.find((one) => one.interface === name)
+      const uplink = uplinks.find((uplink) => uplink.interface === name)
       return uplink === undefined ? [] : `${dst} ${uplink.router}`
     })
   }

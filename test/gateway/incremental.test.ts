@@ -119,7 +119,7 @@ test('damage that the kernel reports is repaired without a full comparison', asy
       .list()
       .map(({ name, up, mtu }) => `${name} ${up} ${mtu}`)
       .sort(),
-    [...links.addresses(), ...links.routes()].map((one) => JSON.stringify(one)).sort(),
+    [...links.addresses(), ...links.routes()].map((entry) => JSON.stringify(entry)).sort(),
   ]
   const before = describe()
   let comparisons = 0
@@ -161,7 +161,7 @@ test('changes one at a time lead to the state and rules of a fresh start', async
     for (const { slot, router, subnet, port } of steps) {
       const network = `net${slot}`
       const endpoint = `web${slot}`
-      const siblings = store.list('network').filter((one) => one.router === `r${router}`)
+      const siblings = store.list('network').filter((network) => network.router === `r${router}`)
       if (siblings.some(({ subnets }) => subnets[0]?.subnet === `10.${subnet}.0.0/24`)) continue
       await commit((draft) => {
         const prefix = draft.get('network', network)?.subnets[0]?.subnet.replace('0/24', '')

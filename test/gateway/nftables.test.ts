@@ -100,7 +100,11 @@ test('a packet passes few rules, however many routers and ports there are', (t) 
     subnets: [{ subnet: `10.${n >> 8}.${n & 255}.0/24`, gateway: `10.${n >> 8}.${n & 255}.1` }],
   }))
   const portMappings = Array.from({ length: 20_000 }, (_, n) =>
-    state.portMappings.map((one) => ({ ...one, hostAddress: undefined, hostPort: 1 + 3 * n })),
+    state.portMappings.map((mapping) => ({
+      ...mapping,
+      hostAddress: undefined,
+      hostPort: 1 + 3 * n,
+    })),
   ).flat()
   const lan = [{ interface: 'eth0', address: '192.0.2.1', broadcast: '192.0.2.255' }]
   const others = { closed: ['docker0'], closedSubnets: ['172.17.0.0/16'], lan }
@@ -193,7 +197,7 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 
 test('a broadcast to a published UDP port is redirected to the host address on that LAN', (t) => {
   const lan = [{ interface: 'eth0', address: '192.0.2.1', broadcast: '192.0.2.255' }]
-  const portMappings = state.portMappings.map((one) => ({ ...one, hostAddress: undefined }))
+  const portMappings = state.portMappings.map((mapping) => ({ ...mapping, hostAddress: undefined }))
   const everywhere = { ...state, portMappings }
   const ruleset = renderRuleset(everywhere, { ...alone, lan })
   const match = 'iifname "eth0" ip daddr { 192.0.2.255, 255.255.255.255 }'

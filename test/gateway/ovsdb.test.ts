@@ -7,7 +7,7 @@ import { Ovsdb } from '../../vtep/ovsdb.ts'
 
 test('messages are parsed wherever the stream is split, whatever their strings contain', (t) => {
   const messages = [{ a: '}{"\\', b: { c: ['ü€'] } }, {}, { d: '\\"}' }]
-  const bytes = Buffer.from(messages.map((one) => JSON.stringify(one)).join(' \n'))
+  const bytes = Buffer.from(messages.map((message) => JSON.stringify(message)).join(' \n'))
   for (let at = 0; at <= bytes.length; at++) {
     const stream = new JsonStream(100)
     t.deepEqual(
@@ -38,7 +38,7 @@ function open(t: ExecutionContext, ms = 60_000) {
   })
   t.teardown(() => client.close())
   const send = (...all: readonly object[]) =>
-    socket.push(all.map((one) => JSON.stringify(one)).join(''))
+    socket.push(all.map((message) => JSON.stringify(message)).join(''))
   return { client, socket, sent, received, send }
 }
 

@@ -26,7 +26,7 @@ export function putNetwork(
   more: Partial<Network> = {},
 ): void {
   const gateway = subnet.replace(/\.0\/(\d+)$/, '.1/$1')
-  const gateways6 = (more.subnets6 ?? []).flatMap((one) => one.gateway ?? [])
+  const gateways6 = (more.subnets6 ?? []).flatMap((subnet) => subnet.gateway ?? [])
   if (draft.get('router', router) === undefined)
     draft.put('router', { id: router, name: router, adminUp: true })
   draft.put('bridge', { id, adminUp: true })

@@ -181,7 +181,7 @@ test('a subnet behind a container is reached through the route of the router', a
   t.true(needsPlan(store, host))
   await plan(store)
   const uplinkOf = (router: string) =>
-    desiredState(store, host).uplinks.find((one) => one.router === router)
+    desiredState(store, host).uplinks.find((uplink) => uplink.router === router)
   t.deepEqual(uplinkOf('r1')?.routes, [
     { dst: '10.1.0.0/24', source: '10.1.0.1' },
     { dst: '10.8.0.0/24', source: '10.1.0.1' },
@@ -372,7 +372,9 @@ test('one port on two host addresses gets two link ports, and each is stable whe
     putEndpoint(draft, 'c', 'red', '10.1.0.7/24', [publish('udp 80 80')])
   })
   const linkPorts = () =>
-    new Map(desiredState(store, host).portMappings.map((one) => [one.endpoint, one.port]))
+    new Map(
+      desiredState(store, host).portMappings.map((mapping) => [mapping.endpoint, mapping.port]),
+    )
   const before = linkPorts()
   t.not(before.get('a'), before.get('b'))
   t.is(before.get('c'), 80)

@@ -24,7 +24,7 @@ async function routersAfter(store: Store, work: (draft: Draft) => void = () => {
   for (const id of [other, host]) await store.transact((draft) => planUplinks(draft, id, []))
   return store
     .list('uplink')
-    .flatMap((one) => (one.host === host ? one.router : []))
+    .flatMap((uplink) => (uplink.host === host ? uplink.router : []))
     .sort()
 }
 
@@ -76,7 +76,7 @@ test("a port that is bound to a host gives it an uplink, and a user's route keep
     draft.put('binding', { id: 'vm', host, interface: 'tap0' })
   })
   t.deepEqual(await routersAfter(store), ['r1'])
-  const port = store.list('uplink').find((one) => one.host === host)?.id
+  const port = store.list('uplink').find((uplink) => uplink.host === host)?.id
   const unbind = (draft: Draft) => {
     draft.put('route', {
       id: 'pinned',
@@ -113,7 +113,7 @@ test('uplinks share a link subnet if they share neither host nor router', async 
   const store = await openHosts(putFourUplinks)
   const uplinks = store.list('uplink')
   for (const key of ['host', 'router'] as const)
-    t.is(new Set(uplinks.map((one) => `${one[key]} ${one.hostAddress}`)).size, 4, key)
+    t.is(new Set(uplinks.map((uplink) => `${uplink[key]} ${uplink.hostAddress}`)).size, 4, key)
   const described = desiredState(store, host).uplinks
   const [shared, own] = ['r0', 'r1'].map((name) => described.find(({ router }) => router === name))
   // The shared router would send its replies to the private router's clients to the other host.

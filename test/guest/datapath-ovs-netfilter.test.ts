@@ -151,10 +151,10 @@ test.serial('later fragments follow the first fragment, whichever flows they mat
   const [track, check] = ['track(zone=907,mark=7),$c', 'check_reply(zone=907,mark=7,else=drop),$c']
   const passed = (port: number, ends: Ends, first: string, later: string): number => {
     const fragments = fragmentsOf(ends)
-    for (const [index, one] of fragments.entries()) {
-      const match = some(one, net.port(port), ['inPort', 'ipProto', 'ipFrag'])
+    for (const [index, fragment] of fragments.entries()) {
+      const match = some(fragment, net.port(port), ['inPort', 'ipProto', 'ipFrag'])
       net.install(match, net.actions(index === 0 ? first : later))
-      net.send(port, one)
+      net.send(port, fragment)
     }
     return net.take().length
   }
@@ -172,7 +172,7 @@ test.serial('a datagram that ct has reassembled is fragmented again', (t) => {
   const { datapath } = net.world
   const snat = net.actions('ct(commit,zone=908,nat(src=10.0.9.9)),recirc(1)')
   net.install(some(udp(there), net.port(a), ['inPort']), snat)
-  for (const one of fragmentsOf(there)) net.send(a, one)
+  for (const fragment of fragmentsOf(there)) net.send(a, fragment)
   const onward = net.actions('check_pkt_len(size=1114,gt(drop),le($c))')
   const upcalls = datapath.receive(10, ({ packet, offload, keyComplete }: Upcall) => {
     t.deepEqual([packet.length, keyComplete], [3_000, true])
@@ -197,7 +197,7 @@ test.serial('flows distinguish DNAT from SNAT', (t) => {
   })
   t.deepEqual(ways, [b, c])
   const read = [...net.world.datapath.flows()].find(({ id }) => id === ids[0])
-  t.deepEqual(read && [read.key, read.mask].map((one) => readField(one, 'ctState')), [0x80, 0xc8])
+  t.deepEqual(read && [read.key, read.mask].map((part) => readField(part, 'ctState')), [0x80, 0xc8])
 })
 
 test.serial('later packets from the origin are translated too', (t) => {
@@ -285,9 +285,9 @@ test.serial('in a crowded zone a connection counts against its originator', asyn
   const connections = tableOf(net.world)
   const all = [zone, 931, 932] as const
   const opens = (port: number): boolean => tracked.passes('there', udp(from(port)))
-  const live = () => all.map((one) => connections.use(one)?.live)
+  const live = () => all.map((zone) => connections.use(zone)?.live)
   tracked.allowBoth(931, 932)
-  for (const one of all) connections.limit(one, 2)
+  for (const zone of all) connections.limit(zone, 2)
   t.deepEqual([1, 2].map(opens), [true, true])
   await countUntil(t, net.world, live, [2, 0, 0])
   t.true(opens(3), 'the zone is full, the owner is not')
@@ -299,7 +299,7 @@ test.serial('in a crowded zone a connection counts against its originator', asyn
   await countUntil(t, net.world, live, [2, 2, 1])
   t.deepEqual([6, 3].map(opens), [false, true])
   t.true(tracked.passes('back', udp(turned(from(7)))))
-  for (const one of all) connections.limit(one, undefined)
+  for (const zone of all) connections.limit(zone, undefined)
 })
 
 test.serial('a large table is counted, and a zone flushed, incrementally', async (t) => {

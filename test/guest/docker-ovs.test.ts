@@ -68,14 +68,14 @@ test.serial(
       await startPing(t, 'red1', blue1),
       await startPing(t, 'red2', outsideAddress),
     ]
-    const replies = (count: number) => Promise.all(pings.map((one) => one.waitForReplies(count)))
+    const replies = (count: number) => Promise.all(pings.map((ping) => ping.waitForReplies(count)))
     // Eight seconds of traffic: neighbour probes that were already scheduled are over by then.
     await replies(40)
     await engine.stopAgent('KILL')
     await replies(10)
     await engine.startAgent()
     await replies(10)
-    for (const one of pings) await one.assertNoLoss(t)
+    for (const ping of pings) await ping.assertNoLoss(t)
     t.true(await engine.reaches('blue1', red2))
     t.true(await engine.reaches('red2', outsideAddress))
   },

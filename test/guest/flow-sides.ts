@@ -62,7 +62,7 @@ export function startOvn(): void {
   const settings = [
     ...[`ovn-remote=${south}`, 'ovn-encap-type=geneve', 'ovn-encap-ip=127.0.0.1', 'system-id=one'],
     ...['ovn-openflow-probe-interval=0', 'ovn-remote-probe-interval=0'],
-  ].map((one) => `external-ids:${one}`)
+  ].map((setting) => `external-ids:${setting}`)
   run('ovs-vsctl', 'set', 'open', '.', ...settings)
   run('ovs-vsctl', 'add-br', 'br-int', '--', 'set', 'bridge', 'br-int', 'fail-mode=secure')
   nbctl('ls-add', 'ls')

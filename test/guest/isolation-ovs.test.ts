@@ -15,7 +15,7 @@ addInterfaces(interfaces)
 function restoreWithoutConnections(): World {
   const world = restore()
   const { connections } = world.datapath
-  for (const one of [...(connections?.list() ?? [])]) connections?.remove(one)
+  for (const connection of [...(connections?.list() ?? [])]) connections?.remove(connection)
   return world
 }
 

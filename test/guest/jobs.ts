@@ -27,8 +27,10 @@ const onEachKernel = [
 export const jobs: readonly Job[] = [
   { ...group('agent-ovs'), shards: ['default'], guest: { kernel: '6.1' } },
   ...[...onEachKernel, group('vtep-ovs'), group('isolation-ovs'), group('scale-ovs')].map(
-    (one): Job => ({ ...one, shards: ['ovs'], guest: { kernel: '6.1' } }),
+    (group): Job => ({ ...group, shards: ['ovs'], guest: { kernel: '6.1' } }),
   ),
   { ...group('docker-ovs'), shards: ['ovs'], guest: { kernel: '6.1', processors: 2 } },
-  ...onEachKernel.map((one): Job => ({ ...one, shards: ['kernels'], guest: { kernel: '6.12' } })),
+  ...onEachKernel.map(
+    (group): Job => ({ ...group, shards: ['kernels'], guest: { kernel: '6.12' } }),
+  ),
 ]

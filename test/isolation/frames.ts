@@ -11,7 +11,7 @@ export const u16 = (value: number): Bytes => [(value >>> 8) & 0xff, value & 0xff
 export const u32 = (value: number): Bytes => [...u16(value >>> 16), ...u16(value)]
 /** Encodes a MAC address. */
 export const macBytes = (mac: string): Bytes =>
-  mac.split(':').map((one) => Number.parseInt(one, 16))
+  mac.split(':').map((octet) => Number.parseInt(octet, 16))
 /** Returns whether an address is an IPv6 address. */
 export const isIpv6 = (address: string) => address.includes(':')
 

@@ -143,13 +143,14 @@ function send(site: Site, packet: Packet): readonly string[] {
   const priming = build.ethernet(hostile.mac, gateway.mac, payloadOf(packet, dst, src, true))
   if (packet.isPrimed && target !== 'self') site.inject(hostile, priming)
   const frame = build.ethernet(hostile.mac, mac, payloadOf(packet, src, dst), tags)
-  const sent = [frame, frame].flatMap((one) => site.inject(hostile, one))
+  const sent = [frame, frame].flatMap((copy) => site.inject(hostile, copy))
   // The router's own requests for a neighbor's address carry nothing of the container's.
-  const isRouters = (one: Uint8Array) =>
-    String([...one.slice(6, 12)]) === String(build.macBytes(gateway.mac)) && (one[0] ?? 0) % 2 === 1
+  const isRouters = (bytes: Uint8Array) =>
+    String([...bytes.slice(6, 12)]) === String(build.macBytes(gateway.mac)) &&
+    (bytes[0] ?? 0) % 2 === 1
   return sent
-    .filter((one) => one.name !== hostile.id && !isRouters(one.frame))
-    .map((one) => one.name)
+    .filter((delivery) => delivery.name !== hostile.id && !isRouters(delivery.frame))
+    .map((delivery) => delivery.name)
 }
 
 /** Registers the property test. */
@@ -188,7 +189,7 @@ export function testHostileEgress(
             const receivers = send(site, packet)
             const isDiscovery = kind === 'discovery' && family === 'ip6' && onLink.includes(target)
             const leaked = receivers.filter(
-              (one) => !isDiscovery || one === outside.id || one === routed.id,
+              (receiver) => !isDiscovery || receiver === outside.id || receiver === routed.id,
             )
             if (leaked.length === 0) continue
             const isFragment =

@@ -78,11 +78,13 @@ function reaches(site: Site, from: SiteEndpoint, packet: Packet): boolean {
   const payload = build.ip((packet.as ?? from)[family], dst, protocol, body)
   const frame = build.ethernet(packet.mac ?? from.mac, next.mac, payload, packet.tags)
   // The router may ask for the address of a source to which it reports an error.
-  const isForWeb = (one: Uint8Array) =>
-    String([...one.slice(0, 6)]) === String(build.macBytes(web.mac))
+  const isForWeb = (bytes: Uint8Array) =>
+    String([...bytes.slice(0, 6)]) === String(build.macBytes(web.mac))
   return [frame, frame]
-    .flatMap((one) => site.inject(from, one))
-    .some((one) => one.name === web.id && isForWeb(one.frame) && !isIcmp(one.frame))
+    .flatMap((copy) => site.inject(from, copy))
+    .some(
+      (delivery) => delivery.name === web.id && isForWeb(delivery.frame) && !isIcmp(delivery.frame),
+    )
 }
 
 /** The router's errors go to the owner of a source address, and deliver nothing to a service. */
@@ -102,7 +104,7 @@ export function testHostileIngress(
     let delivered = 0
     const property = fc.asyncProperty(anyCase, async ({ from, policy, entries, packets }) => {
       const texts = entries.flatMap(({ peer, protocol, port }) =>
-        peer.map((one) => `${one}:${port}${protocol === 6 ? '' : '/udp'}`),
+        peer.map((address) => `${address}:${port}${protocol === 6 ? '' : '/udp'}`),
       )
       const ingress = [...new Set(texts)]
       const site = await open(world(), { ingress }, from, policy)
@@ -127,7 +129,7 @@ export function testHostileIngress(
     async (t) => {
       const site = await Site.open((plan) => {
         for (const number of [1, 2]) plan.network(number)
-        for (const one of [db, routed]) plan.container(one)
+        for (const endpoint of [db, routed]) plan.container(endpoint)
       }, world())
       const sends = (to: SiteEndpoint) =>
         site.delivers(routed, to, build.ip(borrowed.far.ip, to.ip, 17, build.udp(7, 80)))

@@ -178,12 +178,13 @@ export function testHostileTls(
             const server = new Server(prefersNewBytes)
             const send = (sent: Sent, isEarly = false) => {
               link.fromClient(sent)
-              for (const one of link.atServer.splice(0)) server.receive(one)
+              for (const segment of link.atServer.splice(0)) server.receive(segment)
               if (isViolation(server.stream, entry === listed))
                 throw new Error(
                   `the server has read ${JSON.stringify(Buffer.from(server.stream).toString('latin1'))}`,
                 )
-              if (!isEarly) for (const one of server.responses.splice(0)) link.fromServer(one)
+              if (!isEarly)
+                for (const response of server.responses.splice(0)) link.fromServer(response)
             }
             send({ flags: tcpSyn, sequence: 5_000 })
             for (const step of steps.slice(first)) send(segmentOf(step, server.own), step.isEarly)

@@ -38,7 +38,7 @@ function populate(plan: Plan): void {
     ['accept', { ...ports(5432), src: { is: '2001:db8:7::/48' } }],
   )
   plan.container(db, { groups: ['db'] })
-  for (const one of [hostile, routed]) plan.container(one)
+  for (const endpoint of [hostile, routed]) plan.container(endpoint)
 }
 
 const textOf = (frames: readonly Delivered[]) =>
@@ -130,7 +130,7 @@ export function testPrepared(test: TestFn, world: () => World): void {
       for (const at of families) {
         const accepted = []
         for (const client of containers)
-          for (const server of containers.filter((one) => one !== client))
+          for (const server of containers.filter((endpoint) => endpoint !== client))
             for (const port of [22, 25, 80, 5432, 7999, 8000, 8400, 8700, 8701])
               if (twins.talk(client, server, at, port) && server === db)
                 accepted.push([client.id, port])
@@ -144,11 +144,11 @@ export function testPrepared(test: TestFn, world: () => World): void {
     const clientsOfDb = []
     for (const at of families)
       for (const address of [...external[at], outside[at]])
-        for (const one of containers)
+        for (const endpoint of containers)
           for (const port of [25, 80, 443, 5432, 8700]) {
             const far = { ...outside, [at]: address }
-            t.is(twins.talk(one, far, at, port), one !== web || port !== 25)
-            if (twins.talk(far, one, at, port) && one === db) clientsOfDb.push(address)
+            t.is(twins.talk(endpoint, far, at, port), endpoint !== web || port !== 25)
+            if (twins.talk(far, endpoint, at, port) && endpoint === db) clientsOfDb.push(address)
           }
     t.deepEqual(clientsOfDb, ['192.168.7.9', '2001:db8:7::9'])
   })
@@ -247,7 +247,7 @@ const unusual = {
 const anyFrame = fc.constantFrom(...families).chain((at) => {
   const ends = [...containers, outside]
   const address = fc.option(
-    fc.constantFrom(...external[at], ...unusual[at], ...ends.map((one) => one[at])),
+    fc.constantFrom(...external[at], ...unusual[at], ...ends.map((endpoint) => endpoint[at])),
     { freq: 2 },
   )
   return fc

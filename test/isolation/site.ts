@@ -260,7 +260,7 @@ export class Site {
     const next = from.network === to.network ? to : endpointAt(from.network, 1)
     const frame = ethernet(mac, next.mac, payload, tags)
     return [frame, frame]
-      .flatMap((one) => this.inject(from, one))
+      .flatMap((copy) => this.inject(from, copy))
       .some(({ name }) => name === to.id)
   }
 

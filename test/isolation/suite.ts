@@ -49,7 +49,7 @@ function testSources(test: TestFn['serial'], open: Open): void {
       for (const number of [2, 4]) plan.network(number)
       plan.group('web', only80)
       for (const member of [web, unrelated]) plan.container(member, { groups: ['web'] })
-      for (const one of [db, hostile, routed]) plan.container(one)
+      for (const endpoint of [db, hostile, routed]) plan.container(endpoint)
     })
     for (const at of families) {
       const sends = (from: SiteEndpoint, as: SiteEndpoint) =>
@@ -65,7 +65,7 @@ function testSources(test: TestFn['serial'], open: Open): void {
   })
 
   test('an address is protected from the moment that it is assigned', async (t) => {
-    const site = await open((plan) => [db, hostile].map((one) => plan.container(one)))
+    const site = await open((plan) => [db, hostile].map((endpoint) => plan.container(endpoint)))
     const sends = () =>
       families.map((at) => site.delivers(hostile, db, ip(web[at], db[at], 17, udp(5, 9))))
     t.deepEqual(sends(), [true, true])
@@ -123,7 +123,7 @@ function testExceptions(test: TestFn['serial'], open: Open): void {
 
   test('keepalived, a nested VM and a VPN gateway need no option', async (t) => {
     const site = await open((plan) => {
-      for (const one of [db, hostile]) plan.container(one)
+      for (const endpoint of [db, hostile]) plan.container(endpoint)
       const route = { id: 'vpn', router: 'shared', src: '0.0.0.0/0', dst: '10.8.0.0/24', weight: 1 }
       plan.draft.put('route', { ...route, action: 'port', port: 'n1:router', gateway: hostile.ip })
     })
@@ -145,7 +145,7 @@ function testExceptions(test: TestFn['serial'], open: Open): void {
   test('a container on two networks uses either of its addresses on both', async (t) => {
     const site = await open((plan) => {
       plan.network(2)
-      for (const one of [hostile, routed]) plan.container(one, { sandbox: '/netns/1' })
+      for (const endpoint of [hostile, routed]) plan.container(endpoint, { sandbox: '/netns/1' })
     })
     t.true(site.delivers(hostile, outside, ip(routed.ip, '192.0.2.9', 17, udp(5, 9))))
   })
@@ -155,7 +155,7 @@ function testExceptions(test: TestFn['serial'], open: Open): void {
       plan.network(2)
       plan.group('web', only80)
       plan.container(web, { groups: ['web'] })
-      for (const one of [hostile, routed]) plan.container(one)
+      for (const endpoint of [hostile, routed]) plan.container(endpoint)
     })
     const receivers = (sender: string, target: string, to = 'ff:ff:ff:ff:ff:ff', tags?: number[]) =>
       site
@@ -186,7 +186,7 @@ function testExceptions(test: TestFn['serial'], open: Open): void {
   })
 
   test('a DHCP server in a container serves only clients that the topology does not serve', async (t) => {
-    const site = await open((plan) => [db, hostile].map((one) => plan.container(one)))
+    const site = await open((plan) => [db, hostile].map((endpoint) => plan.container(endpoint)))
     const offers = () =>
       [db.mac, virtualMac].map((mac) =>
         site.delivers(hostile, db, build.dhcpOffer(hostile.ip, db.ip, mac)),
@@ -301,7 +301,7 @@ function testNetworks(test: TestFn['serial'], open: Open): void {
       const site = await open((plan) => {
         plan.network(2, { 'com.docker.network.bridge.enable_icc': 'false' })
         plan.container(routed, allowed && { allowed })
-        for (const one of [peer, hostile]) plan.container(one)
+        for (const endpoint of [peer, hostile]) plan.container(endpoint)
       })
       const byGateway = { ...peer, mac: endpointAt(2, 1).mac }
       for (const at of families) {

@@ -93,11 +93,11 @@ export class TlsLink {
 
   #inject(from: typeof hostile, frame: Uint8Array): void {
     const site = this.#site
-    for (const one of this.hasAgent
+    for (const delivery of this.hasAgent
       ? site.inject(from, frame)
       : site.injectWithoutAgent(from, frame)) {
-      const arrived = read(Buffer.from(one.frame))
-      if (arrived) (one.name === hostile.id ? this.atClient : this.atServer).push(arrived)
+      const arrived = read(Buffer.from(delivery.frame))
+      if (arrived) (delivery.name === hostile.id ? this.atClient : this.atServer).push(arrived)
     }
   }
 }

@@ -95,7 +95,9 @@ export class MockUpstream {
     const truncated = { ...whole, flags: flags | dns.TRUNCATED_RESPONSE, answers: [] }
     const response = dns.encodingLength(whole) > size ? truncated : whole
     const responses = this.tamper?.(response, query) ?? [response]
-    return responses.map((one) => (Buffer.isBuffer(one) ? one : dns.encode(one)))
+    return responses.map((response) =>
+      Buffer.isBuffer(response) ? response : dns.encode(response),
+    )
   }
 
   #answersFor(name: string, type: string): dns.Answer[] | undefined {
@@ -192,7 +194,9 @@ export function summarize(response: Buffer): Resolved {
   const { flags = 0, answers = [] } = dns.decode(response)
   return {
     rcode: ['NOERROR', 'FORMERR', 'SERVFAIL', 'NXDOMAIN', 'NOTIMP'][flags & 15] ?? 'OTHER',
-    addresses: answers.flatMap((one) => (one.type === 'A' || one.type === 'AAAA' ? one.data : [])),
+    addresses: answers.flatMap((answer) =>
+      answer.type === 'A' || answer.type === 'AAAA' ? answer.data : [],
+    ),
     isTruncated: (flags & dns.TRUNCATED_RESPONSE) !== 0,
   }
 }

@@ -117,10 +117,12 @@ export class Engine {
   /** Waits for machines that start concurrently. If one fails, the others are closed so that the test can exit. */
   static async all(starting: readonly Promise<Engine>[]): Promise<Engine[]> {
     const results = await Promise.allSettled(starting)
-    const started = results.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []))
-    const failed = results.find((one) => one.status === 'rejected')
+    const started = results.flatMap((result) =>
+      result.status === 'fulfilled' ? [result.value] : [],
+    )
+    const failed = results.find((result) => result.status === 'rejected')
     if (failed === undefined) return started
-    await Promise.all(started.map((one) => one.close()))
+    await Promise.all(started.map((engine) => engine.close()))
     throw failed.reason
   }
 

@@ -200,7 +200,7 @@ ip -n ${hostName(host)} link set v-${name} up`)
       'etcd to take a transaction',
       () => this.stage(host).ask('POST', '/v1/transaction', { operations }),
       // A busy machine, especially an emulated one, occasionally fails to accept a connection.
-      (one) => !retried.includes(Object(one).code),
+      (outcome) => !retried.includes(Object(outcome).code),
     )
     if (typeof answer === 'object' && answer !== null && 'code' in answer)
       throw new HostsError(JSON.stringify(answer))

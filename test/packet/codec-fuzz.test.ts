@@ -59,8 +59,8 @@ for (const [at, [codec, valid]] of codecs.entries())
       fc.property(fc.array(fc.tuple(word, word), { maxLength: 2 }), (swaps) => {
         const bytes = Uint8Array.from(valid)
         const words = new Uint16Array(bytes.buffer, 0, bytes.length >> 1)
-        for (const [one, other] of swaps)
-          [words[one], words[other]] = [words[other] ?? 0, words[one] ?? 0]
+        for (const [first, other] of swaps)
+          [words[first], words[other]] = [words[other] ?? 0, words[first] ?? 0]
         writesWhatItReads(t, codec, bytes)
       }),
       { numRuns: scaled(500) },

@@ -185,9 +185,9 @@ test('the first server keeps its precedence after a failure and after a time of 
   const first = new MockUpstream({ 'git.corp.example': ['10.0.0.5'] })
   const second = new MockUpstream(records)
   const servers: Server[] = []
-  for (const one of [first, second]) {
-    servers.push({ address: '127.0.0.1', port: await one.listen('127.0.0.1', 0) })
-    t.teardown(() => one.close())
+  for (const upstream of [first, second]) {
+    servers.push({ address: '127.0.0.1', port: await upstream.listen('127.0.0.1', 0) })
+    t.teardown(() => upstream.close())
   }
   const upstream = new Upstream(() => servers)
   const faults: MockUpstream['tamper'][] = [(response) => [{ ...response, flags: 2 }], () => []]
@@ -221,7 +221,7 @@ test('an answer of DNS64 is judged by the IPv4 address in it', async (t) => {
   const embedded = ['2c01:1', 'a00:5', '7f00:1', 'a9fe:a9fe']
   upstream.records.set(
     'old.example.org',
-    embedded.map((one) => `64:ff9b::${one}`),
+    embedded.map((address) => `64:ff9b::${address}`),
   )
   await ask('old.example.org', 'AAAA')
   t.deepEqual(opened, ['64:ff9b::2c01:1'])

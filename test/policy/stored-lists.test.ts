@@ -78,7 +78,7 @@ test('references expand in place, follow their lists, and leave nothing behind',
   )
   await store.transact((draft) => deleteEndpoint(draft, idOf('app')))
   await lists.delete('base', () => false)
-  const added = contents(store).filter((one) => !before.includes(one))
+  const added = contents(store).filter((line) => !before.includes(line))
   t.deepEqual(added, ['address/midonet-local_10.1.0.0-24_10.1.0.2'], 'Docker releases it later')
 })
 
@@ -108,9 +108,9 @@ test("a network's default refers to a stored list, and precedes the host's defau
   const { store, lists, names, change, run, policyOf } = await start(t)
   await change('set', 'base', 'db')
   await store.transact((draft) => {
-    for (const one of draft.list('network')) {
-      names.set(one.id, 'shop')
-      draft.put('network', { ...one, options: { 'org.midonet.egress': '@base' } })
+    for (const network of draft.list('network')) {
+      names.set(network.id, 'shop')
+      draft.put('network', { ...network, options: { 'org.midonet.egress': '@base' } })
     }
   })
   await t.throwsAsync(

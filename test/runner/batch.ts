@@ -54,7 +54,10 @@ export async function runBatch(
     )
     all.push(...(await runTasks(singles, least)).outcomes.values())
   }
-  return { passed: all.flatMap((one) => one.passed), failures: all.flatMap((one) => one.failures) }
+  return {
+    passed: all.flatMap((outcome) => outcome.passed),
+    failures: all.flatMap((outcome) => outcome.failures),
+  }
 }
 
 async function runTasks(

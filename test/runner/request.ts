@@ -40,7 +40,7 @@ export function readRequest(words: readonly string[]): Request {
   if (mode !== 'unit' && mode !== 'default' && mode !== 'long')
     throw new PackagingError('INVALID', usage)
   const [action = 'run', ...more] = (['list', 'fetch', 'alone'] as const).filter(
-    (one) => values[one],
+    (flag) => values[flag],
   )
   if (more.length > 0)
     throw new PackagingError('INVALID', `--${action} and --${more[0]} exclude each other; give one`)

@@ -23,7 +23,7 @@ function outcomeOf(tests: string, patterns: readonly string[] = []) {
   const words = ['node_modules/ava/entrypoints/cli.mjs', '--tap', '--serial', file]
   const { stdout, status } = spawnSync(
     process.execPath,
-    [...words, ...patterns.map((one) => `--match=${one}`)],
+    [...words, ...patterns.map((pattern) => `--match=${pattern}`)],
     { cwd: project, encoding: 'utf8' },
   )
   return readTap(stdout, status, patterns)
@@ -36,7 +36,7 @@ test('failed and skipped tests are both failures', (t) => {
     `${good}test('bad', (t) => t.is(1, 2))\ntest.skip('left out', () => {})`,
   )
   t.deepEqual(passed, ['good (one)'])
-  t.deepEqual(failures.map((one) => one.split('\n')[0]?.replace(/ \d+ /, ' ')).sort(), [
+  t.deepEqual(failures.map((failure) => failure.split('\n')[0]?.replace(/ \d+ /, ' ')).sort(), [
     'a test must not be skipped: left out # SKIP',
     'not ok - bad',
   ])
@@ -88,7 +88,7 @@ test('every test file runs without a title filter in some job', (t) => {
 
 test('every file with a long form is in a long shard', (t) => {
   const long = plan
-    .filter((job) => job.shards.some((one) => one !== 'default'))
+    .filter((job) => job.shards.some((shard) => shard !== 'default'))
     .flatMap(({ files }) => files)
   t.deepEqual(
     testFiles.filter((file) => hasLongForm(file) && !long.includes(file)),

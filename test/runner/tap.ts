@@ -31,13 +31,15 @@ export function readTap(
       failed.push(report)
     }
   }
-  if (failed.length > 0) return { passed, failures: failed.map((one) => excerpt(one)) }
+  if (failed.length > 0) return { passed, failures: failed.map((lines) => excerpt(lines)) }
   const isComplete = passed.length > 0 && lines.includes(`1..${passed.length}`)
   if (status !== 0 || !isComplete) {
     const reason = `the job ended with status ${status} after ${passed.length} tests`
     return { passed, failures: [excerpt([reason, ...lines])] }
   }
-  const unused = patterns.filter((one) => !one.startsWith('!') && !passed.some(matcherOf(one)))
+  const unused = patterns.filter(
+    (pattern) => !pattern.startsWith('!') && !passed.some(matcherOf(pattern)),
+  )
   return { passed, failures: unused.map((pattern) => `no test matches "${pattern}"`) }
 }
 

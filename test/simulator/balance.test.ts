@@ -137,10 +137,16 @@ class BrokenError extends Error {
 }
 
 /** Sends a request and its reply. Returns the member that has the connection. */
-function exchange(world: World, one: Sent, owners: Map<string, string>, served = 80): string {
-  const macs = [hostMac(one.net, one.from), 0x0200_0000_00f0 + one.net] as const
-  const request = [one.protocol, addressOf(one.net, one.from), one.port, vips[one.vip] ?? 0, 53]
-  const [left] = world.send(`if${one.net}${one.from}`, frameOf(packet(macs, request)))
+function exchange(world: World, sent: Sent, owners: Map<string, string>, served = 80): string {
+  const macs = [hostMac(sent.net, sent.from), 0x0200_0000_00f0 + sent.net] as const
+  const request = [
+    sent.protocol,
+    addressOf(sent.net, sent.from),
+    sent.port,
+    vips[sent.vip] ?? 0,
+    53,
+  ]
+  const [left] = world.send(`if${sent.net}${sent.from}`, frameOf(packet(macs, request)))
   if (left === undefined) return 'none'
   const seen = keyOf(left.frame)
   // The request was rejected with a reset or an ICMP error.
@@ -155,13 +161,13 @@ function exchange(world: World, one: Sent, owners: Map<string, string>, served =
   if (owner !== undefined && owner !== request.join())
     throw new BrokenError(`${owner} and ${request} have the same tuple at ${left.interface}`)
   // A rebalanced connection releases its old tuple.
-  for (const [tuple, one] of owners) if (one === request.join()) owners.delete(tuple)
+  for (const [tuple, owner] of owners) if (owner === request.join()) owners.delete(tuple)
   owners.set(tupleOf(seen).join(), request.join())
   const memberMac = readField(seen, 'ethDst')
   const reply = packet([memberMac, 0x0200_0000_00f1], swapped(tupleOf(seen)))
   const [back] = world.send(left.interface, frameOf(reply))
   const received = back && tupleOf(keyOf(back.frame)).join()
-  if (back?.interface !== `if${one.net}${one.from}` || received !== swapped(request).join())
+  if (back?.interface !== `if${sent.net}${sent.from}` || received !== swapped(request).join())
     throw new BrokenError(`${received} from ${back?.interface} is not a reply to ${request}`)
   return left.interface
 }
@@ -196,13 +202,13 @@ function balanceRandomly(t: ExecutionContext, vipPort: number, memberPort: numbe
         members.set(n, first)
         setMember(world, first, memberPort)
       }
-      for (const one of all) {
-        if ('weight' in one) {
-          members.set(one.n, one)
-          setMember(world, one, memberPort)
+      for (const step of all) {
+        if ('weight' in step) {
+          members.set(step.n, step)
+          setMember(world, step, memberPort)
           continue
         }
-        const outcome = exchange(world, one, owners, memberPort === 0 ? 53 : memberPort)
+        const outcome = exchange(world, step, owners, memberPort === 0 ? 53 : memberPort)
         if (outcome === 'none') throw new BrokenError('there was no reply')
         if (outcome === 'refused') {
           if ([...members.values()].some((m) => m.isUp && m.isHealthy && m.weight > 0))
@@ -211,11 +217,11 @@ function balanceRandomly(t: ExecutionContext, vipPort: number, memberPort: numbe
         }
         balanced++
         checkMember(
-          one,
+          step,
           members.get(Number(outcome.slice(-1))),
-          connections.get(JSON.stringify(one)) === outcome,
+          connections.get(JSON.stringify(step)) === outcome,
         )
-        connections.set(JSON.stringify(one), outcome)
+        connections.set(JSON.stringify(step), outcome)
       }
     },
   )

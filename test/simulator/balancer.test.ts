@@ -70,7 +70,7 @@ test("removing or adding a member moves only that member's connections", (t) => 
     (weights, at, hashes) => {
       const all = weights.map((weight, n) => member(n, weight))
       const gone = all[at % all.length]
-      const without = vipOf(all.filter((one) => one !== gone))
+      const without = vipOf(all.filter((member) => member !== gone))
       for (const hash of hashes) {
         const chosen = vipOf(all).choose(hash)
         if (chosen?.id !== gone?.id && without.choose(hash)?.id !== chosen?.id) return false
@@ -111,7 +111,7 @@ test('the returned prefix length separates an address from all other addresses o
     const bits = new Distinguisher(all).bitsFor(target)
     const mask = bits === 0 ? 0 : (0xffff_ffff << (32 - bits)) >>> 0
     if (all.includes(target)) return bits === 32
-    return !all.some((one) => (one & mask) >>> 0 === (target & mask) >>> 0)
+    return !all.some((address) => (address & mask) >>> 0 === (target & mask) >>> 0)
   })
   const found = fc.check(property, { numRuns: scaled(500) })
   t.false(found.failed, `SEED=${found.seed}: ${JSON.stringify(found.counterexample)}`)

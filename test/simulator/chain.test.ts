@@ -36,9 +36,9 @@ type Known = (typeof known)[number]
 
 function naive(conditions: readonly Condition[], key: FlowKey): number {
   return conditions.findIndex(
-    (one) =>
-      hasFragments(one, key) &&
-      known.every((name) => holdsNaively(one, name, key)) !== (one.invert === true),
+    (condition) =>
+      hasFragments(condition, key) &&
+      known.every((name) => holdsNaively(condition, name, key)) !== (condition.invert === true),
   )
 }
 
@@ -51,37 +51,39 @@ function hasFragments({ fragments, srcPorts, dstPorts }: Condition, key: FlowKey
   return (kind === 2) === (policy === 'nonHeader')
 }
 
-function holdsNaively(one: Condition, name: Known, key: FlowKey): boolean {
-  const field = one[name]
+function holdsNaively(condition: Condition, name: Known, key: FlowKey): boolean {
+  const field = condition[name]
   if (field === undefined) return true
-  return valueHolds(one, name, key) !== (field.not === true)
+  return valueHolds(condition, name, key) !== (field.not === true)
 }
 
-function valueHolds(one: Condition, name: Known, key: FlowKey): boolean {
+function valueHolds(condition: Condition, name: Known, key: FlowKey): boolean {
   const type = readField(key, 'ethType')
   const isIp = type === 0x0800 || type === 0x86dd
   const vlan = readField(key, 'vlan')
   switch (name) {
     case 'vlan':
-      return one.vlan?.is === 'none' ? vlan === 0 : vlan !== 0 && (vlan & 0xfff) === one.vlan?.is
+      return condition.vlan?.is === 'none'
+        ? vlan === 0
+        : vlan !== 0 && (vlan & 0xfff) === condition.vlan?.is
     case 'ethType':
-      return type === one.ethType?.is
+      return type === condition.ethType?.is
     case 'tos':
-      return isIp && readField(key, 'ipTos') === one.tos?.is
+      return isIp && readField(key, 'ipTos') === condition.tos?.is
     case 'protocol':
-      return isIp && readField(key, 'ipProto') === one.protocol?.is
+      return isIp && readField(key, 'ipProto') === condition.protocol?.is
     case 'src':
-      return isIn(one.src?.is, key, 10)
+      return isIn(condition.src?.is, key, 10)
     case 'dst':
-      return isIn(one.dst?.is, key, 14)
+      return isIn(condition.dst?.is, key, 14)
     case 'srcGroup':
-      return type === 0x0800 && isMember(one.srcGroup?.is, readField(key, 'ipSrc'))
+      return type === 0x0800 && isMember(condition.srcGroup?.is, readField(key, 'ipSrc'))
     case 'dstGroup':
-      return type === 0x0800 && isMember(one.dstGroup?.is, readField(key, 'ipDst'))
+      return type === 0x0800 && isMember(condition.dstGroup?.is, readField(key, 'ipDst'))
     case 'srcPorts':
-      return isIp && hasPort(key) && isBetween(one.srcPorts?.is, readField(key, 'tpSrc'))
+      return isIp && hasPort(key) && isBetween(condition.srcPorts?.is, readField(key, 'tpSrc'))
     case 'dstPorts':
-      return isIp && hasPort(key) && isBetween(one.dstPorts?.is, readField(key, 'tpDst'))
+      return isIp && hasPort(key) && isBetween(condition.dstPorts?.is, readField(key, 'tpDst'))
   }
 }
 
@@ -113,12 +115,12 @@ function worldOf(conditions: readonly Condition[]): World {
   world.put(
     put('chain', { id: 'c' }),
     ...Object.entries(groups).map(([id, addresses]) => put('addressGroup', { id, addresses })),
-    ...conditions.map((one, n) =>
+    ...conditions.map((condition, n) =>
       put('rule', {
         id: `r${n}`,
         chain: 'c',
         position: n,
-        condition: one,
+        condition: condition,
         action: { kind: 'drop' },
       }),
     ),
@@ -131,9 +133,9 @@ function worldOf(conditions: readonly Condition[]): World {
   return world
 }
 
-const knownCondition = condition.map((one) =>
+const knownCondition = condition.map((drawn) =>
   Object.fromEntries(
-    Object.entries(one).filter(
+    Object.entries(drawn).filter(
       ([name]) => name === 'invert' || name === 'fragments' || known.some((each) => each === name),
     ),
   ),
@@ -154,11 +156,11 @@ const indexable = {
     .map((is) => ({ dst: { is } })),
 }
 
-function longChain(one: fc.Arbitrary<Condition>): fc.Arbitrary<Condition[]> {
+function longChain(first: fc.Arbitrary<Condition>): fc.Arbitrary<Condition[]> {
   const rest = knownCondition.map(
     ({ invert: _invert, src: _src, srcGroup: _group, ...remaining }) => remaining,
   )
-  const rule = fc.tuple(rest, one).map(([some, own]) => ({ ...some, ...own }))
+  const rule = fc.tuple(rest, first).map(([some, own]) => ({ ...some, ...own }))
   const any = fc.oneof({ weight: 9, arbitrary: rule }, { weight: 1, arbitrary: knownCondition })
   return fc.array(any, { minLength: 12, maxLength: 40, size: 'max' })
 }
@@ -216,7 +218,9 @@ function variantsOf(key: FlowKey, side: 'src' | 'dst'): FlowKey[] {
   }
   return [
     ...ports.map((port) => changed('tpDst', port)),
-    ...addresses.map((one) => changed(side === 'src' ? 'ipSrc' : 'ipDst', parseIp(one) ?? 0)),
+    ...addresses.map((address) =>
+      changed(side === 'src' ? 'ipSrc' : 'ipDst', parseIp(address) ?? 0),
+    ),
   ]
 }
 
@@ -238,10 +242,11 @@ test('the same rule decides for all packets that pass the guard of a prepared fl
         key[0] = 1
         const { mask, guard } = predict(topology, key, side, new Simulation())
         const covered = variantsOf(key, side).filter(
-          (one) => matches(one, key, mask) && (guard === undefined || passesGuard(one, guard)),
+          (variant) =>
+            matches(variant, key, mask) && (guard === undefined || passesGuard(variant, guard)),
         )
         if (guard !== undefined) compared += covered.length
-        return covered.every((one) => naive(conditions, one) === naive(conditions, key))
+        return covered.every((variant) => naive(conditions, variant) === naive(conditions, key))
       })
     },
   )

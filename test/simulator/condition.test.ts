@@ -149,22 +149,27 @@ function passes({ chain = 'c', before = [] }: Case, condition: string, packet: s
   return runLine(world, `send ${packet}`).some((line) => line.startsWith('out '))
 }
 
-function checkField(t: ExecutionContext, one: Case, condition: string, isInverted: boolean): void {
-  t.is(passes(one, condition, one.meets), isInverted, `${condition}: ${one.meets}`)
-  t.is(passes(one, condition, one.fails), !isInverted, `${condition}: ${one.fails}`)
+function checkField(
+  t: ExecutionContext,
+  example: Case,
+  condition: string,
+  isInverted: boolean,
+): void {
+  t.is(passes(example, condition, example.meets), isInverted, `${condition}: ${example.meets}`)
+  t.is(passes(example, condition, example.fails), !isInverted, `${condition}: ${example.fails}`)
 }
 
-for (const one of cases) {
-  const { field, value } = one
-  const opposite = 'opposite' in one ? one.opposite : `!${value}`
+for (const example of cases) {
+  const { field, value } = example
+  const opposite = 'opposite' in example ? example.opposite : `!${value}`
   test(`${field} is ${value}, and inverted`, (t) => {
-    checkField(t, one, `${field}=${value}`, false)
+    checkField(t, example, `${field}=${value}`, false)
     // Inverting a rule does not invert its fragment policy.
     if (opposite === undefined)
-      return checkField(t, one, `${field}=${value} protocol=6 invert=yes`, false)
-    checkField(t, one, `${field}=${value} invert=yes`, true)
-    checkField(t, one, `${field}=${opposite}`, true)
-    checkField(t, one, `${field}=${opposite} invert=yes`, false)
+      return checkField(t, example, `${field}=${value} protocol=6 invert=yes`, false)
+    checkField(t, example, `${field}=${value} invert=yes`, true)
+    checkField(t, example, `${field}=${opposite}`, true)
+    checkField(t, example, `${field}=${opposite} invert=yes`, false)
   })
 }
 

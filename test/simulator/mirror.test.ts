@@ -56,7 +56,7 @@ test('a packet has the same outcome with and without mirrors', (t) => {
         populate(world)
         populatePolicy(world)
         populateServices(world)
-        for (const one of changes) one.run(world)
+        for (const event of changes) event.run(world)
         world.put(
           ...['near', 'far'].map((id) => put('bridge', { id, adminUp: true })),
           put('port', { ...access, id: 'out', bridge: 'near', peer: 'in' }),

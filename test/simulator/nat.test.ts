@@ -156,9 +156,9 @@ test('reverse NAT restores the original tuple, and no two live connections share
       (packets, count) => {
         const world = natWorld([host], { first: 2000, last: 2000 + count - 1 })
         const owners = new Map<string, string>()
-        for (const one of packets) {
-          const key = outbound(one)
-          const [left] = world.send(`if${one.from}`, frameOf(key))
+        for (const packet of packets) {
+          const key = outbound(packet)
+          const [left] = world.send(`if${packet.from}`, frameOf(key))
           if (left === undefined) {
             if (count > 20) throw new BrokenError('the packet was dropped although ports were free')
             continue
@@ -173,7 +173,7 @@ test('reverse NAT restores the original tuple, and no two live connections share
           const [back] = world.send('up', frameOf(replyTo(seen)))
           if (back === undefined) throw new BrokenError('the reply was not delivered')
           const received = keyOf(back.frame)
-          if (back.interface !== `if${one.from}` || tupleOf(received) !== tupleOf(replyTo(key)))
+          if (back.interface !== `if${packet.from}` || tupleOf(received) !== tupleOf(replyTo(key)))
             throw new BrokenError(`${tupleOf(received)} is not a reply to ${tupleOf(key)}`)
         }
       },
@@ -193,7 +193,9 @@ test('hosts with equal shares of an address never allocate the same tuple', (t) 
       ]
       const taken = orders.map((others) => {
         const world = natWorld([host, ...others], { first: 2000, last: 2099 }, true)
-        const left = packets.flatMap((one) => world.send(`if${one.from}`, frameOf(outbound(one))))
+        const left = packets.flatMap((packet) =>
+          world.send(`if${packet.from}`, frameOf(outbound(packet))),
+        )
         return new Set(left.map(({ frame }) => tupleOf(keyOf(frame))))
       })
       for (const [at, set] of taken.entries())

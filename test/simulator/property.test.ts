@@ -49,7 +49,7 @@ function check<T>(t: ExecutionContext, runs: number, property: fc.IProperty<T>):
 /** Formats the events of the smallest failing case if STORY=1. */
 function formatEvents(example: unknown): string {
   const events = Array.isArray(example) && Array.isArray(example[0]) ? example[0] : []
-  return events.map((one) => `  ${one?.text}`).join('\n')
+  return events.map((event) => `  ${event?.text}`).join('\n')
 }
 
 /** Formats JSON, with BigInts (IPv6 addresses) as strings. */
@@ -156,8 +156,8 @@ test('a packet that differs only outside the mask has the same outcome', (t) => 
           const wide = new Widening(world.forwarder.topology).flowFor(key, sim)
           if (wide !== undefined) checkFlows(world, noises, [wide])
           const expected = verdict(world.forwarder.topology, key)
-          for (const one of noises) {
-            const other = disturb(key, sim.mask, one)
+          for (const noise of noises) {
+            const other = disturb(key, sim.mask, noise)
             const found = verdict(world.forwarder.topology, other)
             if (found !== expected)
               throw new MismatchError(formatKey(key, sim.mask), expected, found)
@@ -194,7 +194,7 @@ function checkFlows(
       if (write(now) === write(actions)) continue
       throw new MismatchError(formatFlow(flow, actions), write(actions), write(now ?? null))
     }
-    for (const other of [key, ...noises.map((one) => disturb(key, mask, one))]) {
+    for (const other of [key, ...noises.map((noise) => disturb(key, mask, noise))]) {
       if (guard !== undefined && !passesGuard(other, guard)) continue
       const outcome = simulate(topology, other, sim)
       const now = outcome === 'drop' ? [] : flowActions(sim)
@@ -254,8 +254,8 @@ test('after any change no installed flow differs from a fresh simulation', (t) =
         populateBgp(world)
         populatePeers(world)
         if (hasEgress) populateGateway(world)
-        for (const one of events) {
-          one.run(world)
+        for (const event of events) {
+          event.run(world)
           while (world.forwarder.prepare());
           checkFlows(world, noises)
         }

@@ -64,32 +64,33 @@ function arp(op: 1 | 2, src: string, dst: string, from = peerMac, to = routerMac
   return frameOf(key)
 }
 
-const leaves = (sent: readonly { readonly interface: string }[]) => sent.map((one) => one.interface)
+const leaves = (sent: readonly { readonly interface: string }[]) =>
+  sent.map((frame) => frame.interface)
 
 test("a peer's BGP and BFD packets reach the daemon unchanged", (t) => {
   const world = edge()
-  for (const one of [
+  for (const packet of [
     segment({}),
     segment({ ports: [179, 40_000] }),
     segment({ protocol: 17, ports: [50_000, 3784] }),
     segment({ protocol: 17, ports: [50_000, 4784] }),
   ]) {
-    const sent = world.send('eth1', one)
+    const sent = world.send('eth1', packet)
     t.deepEqual(leaves(sent), [daemon])
-    t.deepEqual(sent[0]?.frame, one)
+    t.deepEqual(sent[0]?.frame, packet)
   }
   t.is(world.datapath.counters().flows, 4)
 })
 
 test('nothing else reaches the daemon', (t) => {
   const world = edge()
-  for (const one of [
+  for (const packet of [
     segment({ src: '10.0.1.3' }),
     segment({ ports: [40_000, 22] }),
     segment({ protocol: 17, ports: [50_000, 179] }),
     segment({ dst: '172.16.0.1' }),
   ])
-    t.false(leaves(world.send('eth1', one)).includes(daemon))
+    t.false(leaves(world.send('eth1', packet)).includes(daemon))
   // This packet comes from the internal network, through the router.
   const from = segment({ src: '172.16.0.2', mac: [inside, '02:00:00:00:00:f1'] })
   t.false(leaves(world.send('eth2', from)).includes(daemon))

@@ -75,8 +75,8 @@ const inside = (value: number, network: number, length: number) =>
 function naive(routes: readonly VirtualRoute[], src: number, dst: number, hash: number) {
   for (let length = 32; length >= 0; length--) {
     const found = routes
-      .filter((one) => one.dstLength === length && inside(dst, one.dst, length))
-      .filter((one) => inside(src, one.src, one.srcLength))
+      .filter((route) => route.dstLength === length && inside(dst, route.dst, length))
+      .filter((route) => inside(src, route.src, route.srcLength))
       .sort((a, b) => a.weight - b.weight || (a.id < b.id ? -1 : 1))
     const best = found.filter(({ weight }) => weight === found[0]?.weight)
     if (best.length > 0) return best[hash % best.length]
@@ -97,10 +97,10 @@ const routeTables = fc.record({
 
 function build(routes: readonly VirtualRoute[], removed: readonly number[]) {
   const table = new RouteTable('r')
-  for (const one of routes) table.add(one)
+  for (const route of routes) table.add(route)
   const gone = new Set(removed.map((at) => routes[at]))
-  for (const one of gone) if (one !== undefined) table.remove(one)
-  return { table, left: routes.filter((one) => !gone.has(one)) }
+  for (const route of gone) if (route !== undefined) table.remove(route)
+  return { table, left: routes.filter((route) => !gone.has(route)) }
 }
 
 test('a route table selects the same routes as a linear scan', (t) => {
@@ -318,14 +318,14 @@ test('a tuple table behaves like a map', (t) => {
       const table = new TupleTable<Tuple>()
       const map = new Map<string, Tuple>()
       const name = ({ zone, src, dst, ports }: Tuple) => [zone, src, dst, ports].join()
-      for (const { tuple: one, isRemoval } of steps) {
-        if (isRemoval && table.delete(one) !== map.delete(name(one))) return false
+      for (const { tuple: step, isRemoval } of steps) {
+        if (isRemoval && table.delete(step) !== map.delete(name(step))) return false
         if (isRemoval) continue
-        if (table.add(one) === map.has(name(one))) return false
-        if (!map.has(name(one))) map.set(name(one), one)
+        if (table.add(step) === map.has(name(step))) return false
+        if (!map.has(name(step))) map.set(name(step), step)
       }
       const isSame = [...map.values()].every(
-        (one) => table.find(one.zone, one.src, one.dst, one.ports) === one,
+        (tuple) => table.find(tuple.zone, tuple.src, tuple.dst, tuple.ports) === tuple,
       )
       return isSame && table.size === map.size && [...table.values()].length === map.size
     }),

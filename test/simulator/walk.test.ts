@@ -6,7 +6,7 @@ import { limits, tcpEnd, Walk } from '../../simulator/walk/walk.ts'
 import { scaled, seed } from '../effort.ts'
 import fc from '../fast-check.ts'
 
-type Reading = readonly [see: (one: Walk) => void, join: (mask: FlowKey) => void]
+type Reading = readonly [see: (walk: Walk) => void, join: (mask: FlowKey) => void]
 
 function bits(at: number, ones: number): (mask: FlowKey) => void {
   return (mask) => {
@@ -22,25 +22,25 @@ function all(...joins: readonly ((mask: FlowKey) => void)[]): (mask: FlowKey) =>
 
 const anyReading: fc.Arbitrary<Reading> = fc.oneof(
   fc.constantFrom<Reading>(
-    [(one) => one.seeEthDst(), all(bits(3, 0xffff), bits(4, 0xffff_ffff))],
-    [(one) => one.seeEthSrc(), all(bits(5, 0xffff), bits(6, 0xffff_ffff))],
-    [(one) => one.seeEthType(), all(bits(7, 0xffff), bits(8, 0xffff))],
-    [(one) => one.seeVlan(), bits(7, 0xffff)],
-    [(one) => one.seeProtocol(), bits(9, 0xff)],
-    [(one) => one.seeTos(), bits(9, 0xff00)],
-    [(one) => one.seeTtl(), bits(9, 0xff_0000)],
-    [(one) => one.seeFragment(), bits(9, 0xff00_0000)],
-    [(one) => one.seeTpSrc(), bits(18, 0xffff)],
-    [(one) => one.seeTpDst(), bits(18, 0xffff_0000)],
-    [(one) => one.seeTcpEnd(), bits(19, tcpEnd)],
-    [(one) => one.seeTunnel(), all(bits(1, 0xffff_ffff), bits(2, 0xffff_ffff))],
-    [(one) => one.see(fields.arpSha), all(bits(11, 0xffff), bits(12, 0xffff_ffff))],
+    [(walk) => walk.seeEthDst(), all(bits(3, 0xffff), bits(4, 0xffff_ffff))],
+    [(walk) => walk.seeEthSrc(), all(bits(5, 0xffff), bits(6, 0xffff_ffff))],
+    [(walk) => walk.seeEthType(), all(bits(7, 0xffff), bits(8, 0xffff))],
+    [(walk) => walk.seeVlan(), bits(7, 0xffff)],
+    [(walk) => walk.seeProtocol(), bits(9, 0xff)],
+    [(walk) => walk.seeTos(), bits(9, 0xff00)],
+    [(walk) => walk.seeTtl(), bits(9, 0xff_0000)],
+    [(walk) => walk.seeFragment(), bits(9, 0xff00_0000)],
+    [(walk) => walk.seeTpSrc(), bits(18, 0xffff)],
+    [(walk) => walk.seeTpDst(), bits(18, 0xffff_0000)],
+    [(walk) => walk.seeTcpEnd(), bits(19, tcpEnd)],
+    [(walk) => walk.seeTunnel(), all(bits(1, 0xffff_ffff), bits(2, 0xffff_ffff))],
+    [(walk) => walk.see(fields.arpSha), all(bits(11, 0xffff), bits(12, 0xffff_ffff))],
   ),
   fc
     .nat(32)
     .map(
       (length): Reading => [
-        (one) => one.seeIpSrc(length),
+        (walk) => walk.seeIpSrc(length),
         (mask) => addPrefixToMask(mask, 10, length),
       ],
     ),
@@ -48,13 +48,13 @@ const anyReading: fc.Arbitrary<Reading> = fc.oneof(
     .nat(128)
     .map(
       (length): Reading => [
-        (one) => one.seeIpv6Dst(length),
+        (walk) => walk.seeIpv6Dst(length),
         (mask) => addPrefixToMask(mask, 14, length),
       ],
     ),
   fc
     .tuple(fc.integer({ min: 3, max: 19 }), fc.nat(0xffff))
-    .map(([at, ones]): Reading => [(one) => one.seeBits(at, ones), bits(at, ones)]),
+    .map(([at, ones]): Reading => [(walk) => walk.seeBits(at, ones), bits(at, ones)]),
 )
 
 test(`a mask has exactly the bits that were read (SEED=${seed})`, (t) => {

@@ -161,7 +161,7 @@ test('a layering violation is detected', (t) => {
 
 /** Returns the shortest import cycle, including type imports, or undefined if there is none. */
 function findCycle(all: readonly Source[]): readonly string[] | undefined {
-  const imports = new Map(all.map((one) => [one.path, ownImports(one)]))
+  const imports = new Map(all.map((source) => [source.path, ownImports(source)]))
   let shortest: readonly string[] | undefined
   for (const start of imports.keys()) {
     const paths = [[start]]
@@ -360,11 +360,11 @@ function longFunctions(lines: readonly string[]): string[] {
     const name = plain ?? (indent === '  ' ? method : undefined)
     if (name === undefined || /^(if|for|while|switch|return)$/.test(name)) return []
     const end = lines.findIndex(
-      (one, index) =>
+      (later, index) =>
         index > at &&
-        one.startsWith(indent) &&
-        /^\S/.test(one.slice(indent.length)) &&
-        !/^[)\]]/.test(one.slice(indent.length)),
+        later.startsWith(indent) &&
+        /^\S/.test(later.slice(indent.length)) &&
+        !/^[)\]]/.test(later.slice(indent.length)),
     )
     return lines[end]?.slice(indent.length).startsWith('}') && end - at + 1 > limits.functionLines
       ? [name]

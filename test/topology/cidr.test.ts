@@ -41,10 +41,10 @@ const block = bits.chain((width) =>
 )
 
 test('a block survives formatting and parsing', (t) => {
-  const agree = fc.property(block, (one) => {
-    t.deepEqual(parseBlock(formatBlock(one)), { ...one, value: one.first })
-    t.deepEqual(parseAddress(formatAddress(one)), { bits: one.bits, value: one.value })
-    t.true(blockHas(one, one))
+  const agree = fc.property(block, (block) => {
+    t.deepEqual(parseBlock(formatBlock(block)), { ...block, value: block.first })
+    t.deepEqual(parseAddress(formatAddress(block)), { bits: block.bits, value: block.value })
+    t.true(blockHas(block, block))
   })
   t.notThrows(() => fc.assert(agree))
 })

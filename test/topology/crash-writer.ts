@@ -26,9 +26,9 @@ async function main(dir: string, first: number): Promise<void> {
   for (let number = first; ; number += togetherCount) {
     const numbers = Array.from({ length: togetherCount }, (_, index) => number + index)
     await Promise.all(
-      numbers.map(async (one) => {
-        await store.transact((draft) => writeNumber(draft, one))
-        writeSync(1, `${one}\n`)
+      numbers.map(async (number) => {
+        await store.transact((draft) => writeNumber(draft, number))
+        writeSync(1, `${number}\n`)
       }),
     )
   }

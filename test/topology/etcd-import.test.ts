@@ -76,7 +76,9 @@ test('a concurrent import and an import into a non-empty store are rejected', as
   const { world, store } = await begin()
   const run = () => importToEtcd(world.etcd.client(), text)
   const both = await world.settle(() => Promise.allSettled([run(), run()]))
-  const refused = both.filter((one) => one.status === 'rejected').map(({ reason }) => reason.code)
+  const refused = both
+    .filter((result) => result.status === 'rejected')
+    .map(({ reason }) => reason.code)
   t.deepEqual(refused, ['CONFLICT'])
   await world.clock.until(() => store.list('bridge').length === count, 5_000)
   await t.throwsAsync(world.settle(run), { code: 'NOT_EMPTY' })

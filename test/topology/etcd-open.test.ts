@@ -47,8 +47,8 @@ test('a store with a replica opens and closes without etcd', async (t) => {
   const put = (id: string) =>
     store.transact((draft) => draft.put('bridge', { id, name: 'one', adminUp: true }))
   const done = await Promise.allSettled([put('a'), put('b')])
-  for (const one of done)
-    t.is(one.status === 'rejected' ? Object(one.reason).code : one.status, 'UNREACHABLE')
+  for (const result of done)
+    t.is(result.status === 'rejected' ? Object(result.reason).code : result.status, 'UNREACHABLE')
   t.is((await store.transact((draft) => draft.get('bridge', 'br')?.id)).value, 'br')
   // An object that the replica lacks may have been created since the replica was written.
   const absent = store.transact((draft) => draft.delete('bridge', 'unknown'))

@@ -39,8 +39,8 @@ async function openPair(t: ExecutionContext) {
   const outcomes = (...all: readonly Promise<unknown>[]) =>
     world.settle(() =>
       Promise.all(
-        all.map((one) =>
-          one.then(
+        all.map((attempt) =>
+          attempt.then(
             () => 'ok',
             (error) => error.code,
           ),

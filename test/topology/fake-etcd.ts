@@ -106,11 +106,15 @@ export class FakeEtcd {
   commit(compare: readonly Comparison[], operations: readonly Operation[]): TxnResponse {
     const last = (key: string) => this.#keys.get(key)?.at(-1)
     const seen = Math.max(0, ...compare.map(({ key }) => last(key)?.revision ?? 0))
-    const holds = compare.every((one) => {
-      const { value, revision = 0 } = last(one.key) ?? {}
-      if ('modifiedBy' in one) return revision <= one.modifiedBy
+    const holds = compare.every((comparison) => {
+      const { value, revision = 0 } = last(comparison.key) ?? {}
+      if ('modifiedBy' in comparison) return revision <= comparison.modifiedBy
       if (value === undefined) return false
-      return 'above' in one ? value > one.above : 'below' in one ? value < one.below : true
+      return 'above' in comparison
+        ? value > comparison.above
+        : 'below' in comparison
+          ? value < comparison.below
+          : true
     })
     if (!holds) {
       this.refusals++
@@ -119,7 +123,7 @@ export class FakeEtcd {
     this.commits++
     this.revision++
     const events = operations
-      .map((one) => this.#write(one))
+      .map((operation) => this.#write(operation))
       .filter(({ kv }) => kv.key >= followedStart)
     this.#broadcast(encode('WatchResponse', { header: { revision: this.revision }, events }))
     return { revision: this.revision, succeeded: true, seen }

@@ -246,17 +246,17 @@ for (const { subnet, prefix, base, hosts } of subnets) {
           if (error instanceof TopologyError) return error.code
           throw error
         })
-      for (const one of steps) {
-        const text = one.kind === 'take' ? undefined : `${prefix}${one.host.toString(base)}`
-        if (one.kind === 'free') {
+      for (const step of steps) {
+        const text = step.kind === 'take' ? undefined : `${prefix}${step.host.toString(base)}`
+        if (step.kind === 'free') {
           await run(store, (draft) => releaseAddress(draft, pool.id, text ?? ''))
           taken.delete(text ?? '')
           continue
         }
         const got = await outcome(text)
         const full = taken.size > high - low
-        const outside = one.kind === 'ask' && (one.host < low || one.host > high)
-        if (one.kind === 'take' ? full : outside) t.is(got, 'INVALID')
+        const outside = step.kind === 'ask' && (step.host < low || step.host > high)
+        if (step.kind === 'take' ? full : outside) t.is(got, 'INVALID')
         else if (text !== undefined && taken.has(text)) t.is(got, 'CONFLICT')
         else {
           t.false(taken.has(got))
@@ -309,12 +309,12 @@ test('first fit finds the lowest free address after any requests and releases', 
   const play = fc.asyncProperty(fc.array(step, { maxLength: 60 }), async (steps) => {
     const { store, pool } = await storeWithPool({ subnet: '10.1.0.0/24', range: '10.1.0.16/28' })
     const range = Array.from({ length: 16 }, (_, n) => `10.1.0.${16 + n}`)
-    for (const one of steps) {
+    for (const step of steps) {
       const taken = store.list('address').map(({ address }) => address)
       const expected = range.find((address) => !taken.includes(address))
-      if (one.kind !== 'take') {
-        const address = `10.1.0.${one.host + 1}`
-        if (one.kind === 'free')
+      if (step.kind !== 'take') {
+        const address = `10.1.0.${step.host + 1}`
+        if (step.kind === 'free')
           await run(store, (draft) => releaseAddress(draft, pool.id, address))
         else if (!taken.includes(address)) await take(store, pool, address)
       } else if (expected !== undefined) {

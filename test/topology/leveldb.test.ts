@@ -105,7 +105,7 @@ test('a store whose files are all damaged does not start empty', async (t) => {
   const store = await openLevelDbStore(dir)
   await store.transact(putNetwork)
   await store.close()
-  for (const name of (await readdir(dir)).filter((one) => one.endsWith('.log')))
+  for (const name of (await readdir(dir)).filter((file) => file.endsWith('.log')))
     await writeFile(join(dir, name), 'damaged on purpose')
   const message = /none of its contents can be read/
   // LevelDB has discarded the log by the second attempt.

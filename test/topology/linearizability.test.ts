@@ -117,7 +117,7 @@ const calls = fc.array(
     gapMs: fc.nat(5),
     tookMs: fc.nat(20),
     atPart: fc.nat(100),
-    isUnknown: fc.nat(19).map((one) => one === 0),
+    isUnknown: fc.nat(19).map((roll) => roll === 0),
   }),
   { minLength: 3, maxLength: 18 },
 )
@@ -132,7 +132,9 @@ test('every history of a correct register passes, and fails with one stale read'
       const meant = known[which % Math.max(1, known.length)]
       const stale = known.find(({ output }) => output !== undefined && output !== meant?.output)
       if (meant === undefined || stale === undefined) return
-      const planted = history.map((one) => (one === meant ? { ...one, output: stale.output } : one))
+      const planted = history.map((operation) =>
+        operation === meant ? { ...operation, output: stale.output } : operation,
+      )
       // A value that was written once cannot have been replaced by two calls.
       t.is(checkHistory(swapRegister, planted).kind, 'not')
     }),

@@ -122,7 +122,7 @@ test('any text is either rejected or has a canonical form that parses to itself'
       return error instanceof EntryError
     }
     return (
-      list.every((one) => isReference(one) || isCanonicalEntry(one, 'egress')) &&
+      list.every((entry) => isReference(entry) || isCanonicalEntry(entry, 'egress')) &&
       `${egress(formatList(list))}` === `${list}`
     )
   }

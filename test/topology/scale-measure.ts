@@ -42,7 +42,7 @@ export async function measureScale(size: Size, changes: number): Promise<ScaleFi
     await world.openFollowers(size.hosts - 2)
     await world.clock.until(() => false, 5)
     const change = await measureChanges(world, writer, start.whole, changes)
-    const events = new Set(world.others.map((one) => one.events))
+    const events = new Set(world.others.map((listener) => listener.events))
     const { networkHosts, hosts } = size
     return {
       objects: kinds.reduce((sum, kind) => sum + writer.store.list(kind).length, 0),

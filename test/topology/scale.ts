@@ -196,7 +196,7 @@ export class ScaleWorld {
     const { revision } = this.etcd
     await this.clock.until(() => (last?.revision ?? revision) >= revision)
     const holds = () =>
-      this.others.every((one) => one.revision >= revision) &&
+      this.others.every((listener) => listener.revision >= revision) &&
       this.wholes.every(({ store }) => store.etcdRevision >= revision)
     await this.clock.until(holds)
     return Math.max(0, ...this.others.map(({ atMs }) => atMs)) - sinceMs

@@ -156,17 +156,27 @@ test('a seed determines the whole run', async (t) => {
 
 const isConflictKey = (key: string) => key < headKey && key !== wideKey
 const omit =
-  (isOmitted: (one: Comparison) => boolean) =>
-  (...[compare, operations]: Txn): Txn => [compare.filter((one) => !isOmitted(one)), operations]
+  (isOmitted: (comparison: Comparison) => boolean) =>
+  (...[compare, operations]: Txn): Txn => [
+    compare.filter((comparison) => !isOmitted(comparison)),
+    operations,
+  ]
 
 const weakenings: Record<string, (...txn: Txn) => Txn> = {
   'the conflict keys': omit(({ key }) => isConflictKey(key)),
   'the key of wide commits': omit(({ key }) => key === wideKey),
-  'the value of the head': omit((one) => 'above' in one),
-  'the revision of the head': omit((one) => one.key === headKey && 'modifiedBy' in one),
+  'the value of the head': omit((comparison) => 'above' in comparison),
+  'the revision of the head': omit(
+    (comparison) => comparison.key === headKey && 'modifiedBy' in comparison,
+  ),
   'the wide commit after that of an earlier version': (compare, operations) => {
-    const isOfBridge = operations.some((one) => JSON.stringify(one).includes('/v1/bridge/'))
-    return [compare, operations.filter((one) => isOfBridge || Object(one).put !== wideKey)]
+    const isOfBridge = operations.some((operation) =>
+      JSON.stringify(operation).includes('/v1/bridge/'),
+    )
+    return [
+      compare,
+      operations.filter((operation) => isOfBridge || Object(operation).put !== wideKey),
+    ]
   },
 }
 

@@ -305,7 +305,9 @@ const concurrency: readonly StoreCase[] = [
           store.transact((draft) => draft.put('bridge', bridge(`b${index}`))),
         ),
       )
-      const reasons = settled.flatMap((one) => (one.status === 'rejected' ? [one.reason] : []))
+      const reasons = settled.flatMap((result) =>
+        result.status === 'rejected' ? [result.reason] : [],
+      )
       t.is(reasons.length, 10)
       t.true(reasons.every((reason) => reason instanceof StoreError && reason.code === 'BUSY'))
       t.is(store.list('bridge').length, waitingMax)

@@ -29,19 +29,19 @@ test('the record index is correct whenever it is built, and a group equals its s
         const jobs = group.map(({ steps, fails }) =>
           jobOf((draft) => {
             const own = new Map(held)
-            for (const one of steps)
-              if (one.kind === 'put') {
-                const { kind: _, ...rest } = one
+            for (const step of steps)
+              if (step.kind === 'put') {
+                const { kind: _, ...rest } = step
                 const record: NeutronRecord = { ...rest, resource: 'ports', revision: 1 }
-                own.set(one.id, record)
+                own.set(step.id, record)
                 draft.put('neutron', record)
-              } else if (one.kind === 'delete') {
-                own.delete(one.id)
-                draft.delete('neutron', one.id)
+              } else if (step.kind === 'delete') {
+                own.delete(step.id)
+                draft.delete('neutron', step.id)
               } else
                 for (const word of words) {
-                  const having = [...own.values()].filter((each) => each[one.list].includes(word))
-                  const found = [...draft.recordsWith(one.list, word)]
+                  const having = [...own.values()].filter((each) => each[step.list].includes(word))
+                  const found = [...draft.recordsWith(step.list, word)]
                   t.deepEqual(found.sort(), having.map((each) => each.id).sort())
                 }
             if (fails) throw failure
@@ -50,14 +50,14 @@ test('the record index is correct whenever it is built, and a group equals its s
         )
         const { staged, changes } = stageJobs(objects, jobs)
         t.deepEqual(
-          staged.map((one) => one.failure?.reason),
+          staged.map((transaction) => transaction.failure?.reason),
           group.map(({ fails }) => (fails ? failure : undefined)),
         )
         for (const change of changes) t.is(change.before, objects.get(change.kind, change.id))
         objects.apply(changes)
         t.deepEqual(
           objects.list('neutron'),
-          [...held.keys()].sort().map((one) => held.get(one)),
+          [...held.keys()].sort().map((id) => held.get(id)),
         )
       }
     }),

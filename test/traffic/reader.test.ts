@@ -9,7 +9,7 @@ const backlogReads = 3 * limits.finalSteps
 /** Returns the reads of each port. The port `noisy` floods, and every other has a long backlog. */
 async function readsOf(ports: readonly string[]): Promise<number[]> {
   const read: string[] = []
-  const countOf = (port: string) => read.filter((one) => one === port).length
+  const countOf = (port: string) => read.filter((queried) => queried === port).length
   const traffic = new Emitter()
   async function call(_: string, asked: readonly string[]) {
     read.push(...asked)

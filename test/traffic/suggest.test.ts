@@ -196,7 +196,8 @@ async function hostOf(t: ExecutionContext) {
     get api() {
       return running.api
     },
-    service: async (name: string) => (await suggest()).services.find((one) => one.name === name),
+    service: async (name: string) =>
+      (await suggest()).services.find((service) => service.name === name),
     async restart(meanwhile = () => {}) {
       await running.scope.close()
       meanwhile()
@@ -208,7 +209,8 @@ async function hostOf(t: ExecutionContext) {
     },
     /** Reports a connection between container ids or addresses. `more` applies to the received packet. */
     connect(from: string, to: string, dstPort: number, more: Partial<Tuple> = {}) {
-      const addressOf = (one: string) => (one.length === 1 ? `10.1.0.${one}` : one)
+      const addressOf = (container: string) =>
+        container.length === 1 ? `10.1.0.${container}` : container
       const sent = { protocol: 6, src: addressOf(from), dst: addressOf(to), srcPort: 9, dstPort }
       const received = { ...sent, ...more }
       return send(from, { ...sent, protocol: received.protocol }, { receiver: to, received })

@@ -108,7 +108,7 @@ test('VMs with the same address request metadata under different aliases', async
     cluster.host('h2').datapath.inject('proxy', eth(9, 9)(tcp('169.254.169.254', alias)))
     cluster.run(20)
     t.deepEqual(
-      cluster.delivered.map((one) => one.interface),
+      cluster.delivered.map((delivery) => delivery.interface),
       [`p${n}`],
     )
   }
@@ -229,7 +229,7 @@ for (const client of [1, 3])
       const syn = `${ipv4('10.1.0.20', '203.0.113.11', 6)},tcp(src=${own},dst=80),tcp_flags(0x2)`
       const [seen] = cluster
         .exchange(`p${client}`, eth(client, 5)(syn), 200)
-        .map((one) => readField(keyOf(one.frame), 'tpSrc'))
+        .map((delivery) => readField(keyOf(delivery.frame), 'tpSrc'))
       const reply = `${ipv4('10.1.0.12', '203.0.113.2', 6)},tcp(src=7,dst=${seen}),tcp_flags(0x12)`
       for (let times = 0; times < 2; times++)
         t.deepEqual(send('p2', eth(2, 5)(reply)), [`p${client} 203.0.113.11>10.1.0.20`])
@@ -327,8 +327,8 @@ test('a public VIP that moves to the router of its first member is announced', a
   const resolve = () =>
     cluster
       .exchange('physical-lan', eth(9, 0)(`eth_type(0x0806),arp(${fields})`), 200)
-      .filter((one) => readField(keyOf(one.frame), 'arpOp') === 2)
-      .map((one) => readField(keyOf(one.frame), 'arpSha'))
+      .filter((delivery) => readField(keyOf(delivery.frame), 'arpOp') === 2)
+      .map((delivery) => readField(keyOf(delivery.frame), 'arpSha'))
   await change(port(8, 'public', '203.0.113.80', { admin_state_up: false }), balancer([]))
   t.deepEqual(resolve(), [parseMac(mac(8))])
   await change(

@@ -26,7 +26,7 @@ async function open(t: ExecutionContext) {
     [...frames.keys()].map((name) => ({ ...(name === tap && device), name }) as Link)
   const links = {
     list,
-    find: (name: string) => list().find((one) => one.name === name),
+    find: (name: string) => list().find((link) => link.name === name),
     remove: (name: string) => frames.delete(name),
     setMtu: (_: string, mtu: number) => Object.assign(device, { mtu }),
   }

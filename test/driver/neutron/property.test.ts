@@ -12,7 +12,7 @@ import { given, gone, mac, openSync } from './world.ts'
 const oneOf = fc.constantFrom
 const idOf = (prefix: string, count = 2) => fc.nat(count - 1).map((n) => `${prefix}${n}`)
 const some = <T>(item: fc.Arbitrary<T>) =>
-  fc.uniqueArray(item, { maxLength: 3, selector: (one) => JSON.stringify(one) })
+  fc.uniqueArray(item, { maxLength: 3, selector: (item) => JSON.stringify(item) })
 const networkId = idOf('n')
 const groupId = idOf('g')
 const routerId = idOf('r')
@@ -22,10 +22,10 @@ const prefixes = ['10.0.0.', '10.0.1.', 'fd00::']
 const address = fc
   .tuple(oneOf(...prefixes), fc.integer({ min: 1, max: 5 }))
   .map((parts) => parts.join(''))
-const address4 = address.filter((one) => !one.includes(':'))
+const address4 = address.filter((text) => !text.includes(':'))
 const cidr = oneOf('0.0.0.0/0', '10.9.0.7/16', '10.0.0.3', 'fd00::/16')
 const subnetOf = (network: string, ip: string) =>
-  `${network}s${prefixes.findIndex((one) => ip.startsWith(one))}`
+  `${network}s${prefixes.findIndex((prefix) => ip.startsWith(prefix))}`
 
 function objects(
   resource: Resource,
@@ -144,7 +144,7 @@ const object = fc.oneof(
 const history = fc.array(
   fc
     .tuple(object, fc.nat(11))
-    .map(([one, dice]) => (dice === 11 ? gone(one.resource, one.id) : one)),
+    .map(([target, dice]) => (dice === 11 ? gone(target.resource, target.id) : target)),
   { minLength: 1, maxLength: 80, size: 'max' },
 )
 

@@ -37,11 +37,11 @@ export async function open(...more: readonly NeutronChange[]) {
   cluster.run(5_000, 250)
   /** Sends a frame and returns the resulting frames as `PORT[.VLAN] SOURCE>DESTINATION`. */
   const send = (from: string, bytes: Uint8Array) =>
-    cluster.exchange(from, bytes, 200).map((one) => {
-      const key = keyOf(one.frame)
+    cluster.exchange(from, bytes, 200).map((delivery) => {
+      const key = keyOf(delivery.frame)
       const vlan = readField(key, 'vlan') & 0xfff
       const ends = [readField(key, 'ipSrc'), readField(key, 'ipDst')].map(formatIp)
-      return `${one.interface}${vlan === 0 ? '' : `.${vlan}`} ${ends.join('>')}`
+      return `${delivery.interface}${vlan === 0 ? '' : `.${vlan}`} ${ends.join('>')}`
     })
   /** Applies later changes, and lets the hosts send their announcements. */
   const change = async (...changes: readonly NeutronChange[]) => {

@@ -136,7 +136,7 @@ export class DockerCluster {
 
   /** Adds the logs of the agents to the report of a test that has failed. */
   logFailure(t: ExecutionContext): void {
-    if (!t.passed) for (const one of this.#engines) t.log(one.log('node'))
+    if (!t.passed) for (const engine of this.#engines) t.log(engine.log('node'))
   }
 
   /** Ends the hosts when the test ends. */
@@ -149,7 +149,7 @@ export class DockerCluster {
   }
 
   async close(): Promise<void> {
-    await Promise.all(this.#engines.map((one) => one.close()))
+    await Promise.all(this.#engines.map((engine) => engine.close()))
     await this.#etcd?.stop()
     removeNamespaces()
   }

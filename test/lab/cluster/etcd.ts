@@ -43,9 +43,12 @@ export async function startVoters(
   makeCore(1500)
   const hosts = await Engine.all(Array.from({ length: count }, () => Engine.open()))
   t.teardown(async () => {
-    for (const one of t.passed ? [] : hosts)
-      t.log(one.log('node'), (await one.run('tail', '-n', '8', `${clusterDir}/etcd.log`)).stdout)
-    await Promise.all(hosts.map((one) => one.close()))
+    for (const engine of t.passed ? [] : hosts)
+      t.log(
+        engine.log('node'),
+        (await engine.run('tail', '-n', '8', `${clusterDir}/etcd.log`)).stdout,
+      )
+    await Promise.all(hosts.map((engine) => engine.close()))
     removeNamespaces()
   })
   const settings = { ...timers(periods), PATH: `${programDir}:/usr/sbin:/usr/bin:/sbin:/bin` }
@@ -77,7 +80,7 @@ export async function etcdPid(host: Engine): Promise<string> {
 
 /** Returns the data directory of a host's etcd. */
 export function dataOf(host: Engine): string {
-  const name = fs.readdirSync(outer(host, clusterDir)).find((one) => one.startsWith('etcd-'))
+  const name = fs.readdirSync(outer(host, clusterDir)).find((entry) => entry.startsWith('etcd-'))
   return `${clusterDir}/${name}`
 }
 

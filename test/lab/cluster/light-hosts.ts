@@ -137,7 +137,7 @@ ip -n hs-s${n} link set eth0 up; ip -n hs-s${n} addr add 10.1.0.${n}/24 dev eth0
 
   /** Gives this machine a copy of another's disk. */
   copyDisk(original: Machine): void {
-    const state = (one: Machine) => `${one.stage.dir}/state`
+    const state = (machine: Machine) => `${machine.stage.dir}/state`
     cpSync(state(original), state(this), { recursive: true })
   }
 
@@ -179,7 +179,7 @@ export function makeMachines(t: ExecutionContext, count: number): Machines {
 
 /** Makes the switch a router with some addresses. */
 export function route(...cidrs: readonly string[]): void {
-  const addresses = cidrs.map((one) => `ip address add ${one} dev br0`).join('; ')
+  const addresses = cidrs.map((cidr) => `ip address add ${cidr} dev br0`).join('; ')
   sh(`ip netns exec hs-net sh -ec '${addresses}; echo 1 >/proc/sys/net/ipv4/ip_forward
 for one in /proc/sys/net/ipv4/conf/*/send_redirects; do echo 0 >$one; done'`)
 }
@@ -197,8 +197,8 @@ export function makeClouds(): void {
 
 /** Starts the agents, each with its station. */
 export async function start(...machines: readonly Machine[]): Promise<void> {
-  await Promise.all(machines.map((one) => one.stage.startAgent()))
-  for (const one of machines) await one.addStation()
+  await Promise.all(machines.map((machine) => machine.stage.startAgent()))
+  for (const machine of machines) await machine.addStation()
 }
 
 /** Starts the agents and forms a cluster. Returns the token. */
@@ -216,10 +216,15 @@ export async function waitForHealth(
 ): Promise<void> {
   for (const machine of machines) await settle(machine, voters)
   await waitFor('the keys', () => machines.filter(({ hasKey }) => hasKey).length, voters, slowMs)
-  for (const one of machines) {
+  for (const machine of machines) {
     for (const other of machines)
-      if (other !== one)
-        await waitFor(`${one.name} to reach ${other.name}`, () => one.reaches(other), true, slowMs)
-    await waitFor(`no problem on ${one.name}`, () => problemsOf(one), {}, slowMs)
+      if (other !== machine)
+        await waitFor(
+          `${machine.name} to reach ${other.name}`,
+          () => machine.reaches(other),
+          true,
+          slowMs,
+        )
+    await waitFor(`no problem on ${machine.name}`, () => problemsOf(machine), {}, slowMs)
   }
 }

@@ -23,7 +23,7 @@ export async function forwardPort(pid: number, port: number): Promise<Server> {
         lookup: (_, __, found) => found(null, '127.0.0.1', 4),
       }),
     )
-    for (const one of [near, far]) one.on('error', () => near.destroy())
+    for (const socket of [near, far]) socket.on('error', () => near.destroy())
     near.pipe(far).pipe(near)
   })
   await once(server.listen(port, '127.0.0.1'), 'listening')

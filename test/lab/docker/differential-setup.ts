@@ -149,7 +149,7 @@ function planPolicy(
   const list = (...groups: readonly (readonly string[])[]) =>
     random.below(8) === 0
       ? 'none'
-      : groups.flatMap((one) => (one.length > 0 ? entry(one) : [])).join(' ')
+      : groups.flatMap((group) => (group.length > 0 ? entry(group) : [])).join(' ')
   const general = ['host', 'host', 'internet', 'any', '203.0.113.0/24', '192.0.2.0/24']
   const names = own.isInternal ? [] : ['api.example.com', '*.example.org', 'lan.example.com']
   const sides = random.pick([['ingress'], ['egress'], ['egress'], ['ingress', 'egress']]) ?? []
@@ -236,7 +236,7 @@ export async function createSetup(
       await transact(host, [{ op: 'patch', kind: 'port', id: attached[0]?.EndpointID, value }])
     }
     const addresses = attached
-      .flatMap((one) => [one.IPAddress, one.GlobalIPv6Address])
+      .flatMap((attachment) => [attachment.IPAddress, attachment.GlobalIPv6Address])
       .filter(Boolean)
     const sockets = await Responder.open(await engine.namespaceOf(name), name, addresses)
     containers.push({
@@ -267,7 +267,9 @@ export async function createSetup(
         objects.toReversed().map(([kind, { id }]) => ({ op: 'delete', kind, id })),
       )
       for (const host of [0, 1]) {
-        const names = containers.flatMap((one) => (one.host === host ? [one.name] : []))
+        const names = containers.flatMap((container) =>
+          container.host === host ? [container.name] : [],
+        )
         if (names.length > 0) await docker(host, 'rm', '-f', ...names)
         await docker(host, 'network', 'rm', ...networks.map(({ name }) => name))
       }
@@ -291,10 +293,13 @@ async function balancerObjects(
 ) {
   const router = (await engine.objects('router')).find(({ name }) => name === `shared${round}`)?.id
   const endpoints = await engine.objects('endpoint')
-  const routers = new Map((await engine.objects('network')).map((one) => [one.id, one.router]))
+  const routers = new Map(
+    (await engine.objects('network')).map((network) => [network.id, network.router]),
+  )
   const isBehindRouter = (own: string) =>
     endpoints.some(
-      (one) => addressOf(String(one.address)) === own && routers.get(one.network) === router,
+      (endpoint) =>
+        addressOf(String(endpoint.address)) === own && routers.get(endpoint.network) === router,
     )
   const up = { adminUp: true, loadBalancer: 'lb' }
   const pool = (protocol: string, port: number) => [

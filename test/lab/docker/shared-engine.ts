@@ -93,7 +93,7 @@ export async function shell(script: string): Promise<string> {
 export async function cli(...commands: string[]): Promise<string> {
   const { code, stdout, stderr } = await engine.midonet(
     'cli',
-    ...commands.flatMap((one) => ['-e', one]),
+    ...commands.flatMap((command) => ['-e', command]),
   )
   if (code !== 0) throw new EngineError(`midonet cli: ${stderr}`)
   return stdout.trim()

@@ -122,7 +122,9 @@ export class SwarmMachines {
     const services = () => remove(leader, ['service', 'ls', '-q'], ['service', 'rm'])
     await waitFor('the removal of services', services, '', timeoutMs)
     const containers = async () =>
-      (await Promise.all(engines.map((one) => remove(one, ['ps', '-aq'], ['rm', '-f'])))).join('')
+      (
+        await Promise.all(engines.map((engine) => remove(engine, ['ps', '-aq'], ['rm', '-f'])))
+      ).join('')
     await waitFor('the removal of containers', containers, '', timeoutMs)
   }
 

@@ -241,7 +241,7 @@ export class EtcdCluster {
 
   /** Returns the arguments that identify a member, for etcd and for a snapshot restore. */
   #words({ name, peer }: Member): readonly string[] {
-    const url = (one: number) => `http://${this.#address}:${one}`
+    const url = (port: number) => `http://${this.#address}:${port}`
     const all = this.#members.map((member) => `${member.name}=${url(member.peer)}`)
     return [
       ...['--name', name, '--data-dir', join(this.#dir, name)],

@@ -58,7 +58,7 @@ export function subnetsOf(network: string): readonly [string, string] {
 }
 
 export function networkOf(address: string): string | undefined {
-  return networkNames.find((name) => prefixesOf(name).some((one) => address.startsWith(one)))
+  return networkNames.find((name) => prefixesOf(name).some((prefix) => address.startsWith(prefix)))
 }
 
 /** Returns the name that a network has in Docker. */
@@ -127,7 +127,7 @@ export function drawList(
   )
   // A provider's published ranges make a long list with many prefix lengths.
   if (kind === 3 && !application.isForRelease)
-    entries.push(...manySubnets(20 + random.below(170)).map((one) => `${one}:80`))
+    entries.push(...manySubnets(20 + random.below(170)).map((subnet) => `${subnet}:80`))
   return [...new Set([...entries, ...(kind === 2 ? ['any:81'] : shared)])]
 }
 
@@ -192,10 +192,13 @@ export function drawApplication(random: Random, isForRelease: boolean): Applicat
   const length = 3 + Math.min(random.below(8), random.below(8))
   const services = Array.from({ length }, (_, at) => drawService(random, empty, at))
   const open = { ...empty, services }
-  const listed = services.map((one) => withNewLists(random, open, one))
+  const listed = services.map((service) => withNewLists(random, open, service))
   // Half of the applications have only idle clients, so that a fault of the other kinds cannot always come first.
   const isIdle = random.below(2) === 0
-  return { ...open, services: isIdle ? listed.map((one) => ({ ...one, client: 'idle' })) : listed }
+  return {
+    ...open,
+    services: isIdle ? listed.map((service) => ({ ...service, client: 'idle' })) : listed,
+  }
 }
 
 /** Returns the driver options or the labels. */
@@ -234,22 +237,25 @@ export function composeFileOf(
       Object.entries(service.networks).map(([key, own]) => [key, { driver_opts: settingsOf(own) }]),
     ),
   })
-  const network = (one: Network) => ({
-    name: one.isNamed ? dockerNameOf(one) : undefined,
+  const network = (network: Network) => ({
+    name: network.isNamed ? dockerNameOf(network) : undefined,
     driver: 'midonet',
-    driver_opts: { 'org.midonet.mtu': String(one.mtu), ...settingsOf(one) },
-    internal: one.isInternal,
-    enable_ipv6: one.isDualStack,
+    driver_opts: { 'org.midonet.mtu': String(network.mtu), ...settingsOf(network) },
+    internal: network.isInternal,
+    enable_ipv6: network.isDualStack,
     ipam: {
-      ...(isShared && { driver: 'midonet', options: { 'org.midonet.network': `app_${one.name}` } }),
-      config: subnetsOf(one.name)
-        .slice(0, one.isDualStack ? 2 : 1)
+      ...(isShared && {
+        driver: 'midonet',
+        options: { 'org.midonet.network': `app_${network.name}` },
+      }),
+      config: subnetsOf(network.name)
+        .slice(0, network.isDualStack ? 2 : 1)
         .map((subnet) => ({ subnet })),
     },
   })
   return JSON.stringify({
-    services: Object.fromEntries(services.map((one) => [one.name, definitionOf(one)])),
-    networks: Object.fromEntries(networks.map((one) => [one.name, network(one)])),
+    services: Object.fromEntries(services.map((service) => [service.name, definitionOf(service)])),
+    networks: Object.fromEntries(networks.map((declared) => [declared.name, network(declared)])),
   })
 }
 
@@ -258,23 +264,26 @@ export function dockerCommandsOf({ services, networks }: Application, image: str
   const flag = (name: string, value: unknown) => (value ? [`--${name}=${value}`] : [])
   const pairsOf = (options?: Options) =>
     Object.entries(settingsOf(options)).flatMap(([key, text]) => (text ? `${key}=${text}` : []))
-  const network = (one: Network) => [
-    ...['network', 'create', '--driver=midonet', dockerNameOf(one)],
-    ...pairsOf(one).map((pair) => `--opt=${pair}`),
-    ...flag('internal', one.isInternal),
-    ...flag('ipv6', one.isDualStack),
-    ...flag('subnet', subnetsOf(one.name)[0]),
-    ...flag('subnet', one.isDualStack && subnetsOf(one.name)[1]),
+  const network = (network: Network) => [
+    ...['network', 'create', '--driver=midonet', dockerNameOf(network)],
+    ...pairsOf(network).map((pair) => `--opt=${pair}`),
+    ...flag('internal', network.isInternal),
+    ...flag('ipv6', network.isDualStack),
+    ...flag('subnet', subnetsOf(network.name)[0]),
+    ...flag('subnet', network.isDualStack && subnetsOf(network.name)[1]),
   ]
   const commandsOf = (service: Service) => {
     const { name, networks: own, restart, published, labels } = service
     const container = containerNameOf(service)
     // Docker 20.10 creates a container with one network only.
     const [first, ...others] = networks
-      .filter((one) => one.name in own)
-      .map((one) => ({
-        network: dockerNameOf(one),
-        settings: [`alias=${name}`, ...pairsOf(own[one.name]).map((pair) => `driver-opt=${pair}`)],
+      .filter((network) => network.name in own)
+      .map((network) => ({
+        network: dockerNameOf(network),
+        settings: [
+          `alias=${name}`,
+          ...pairsOf(own[network.name]).map((pair) => `driver-opt=${pair}`),
+        ],
       }))
     const create = [
       ...['create', `--name=${container}`, `--env=SERVICE=${name}`, `--restart=${restart}`],
@@ -285,7 +294,7 @@ export function dockerCommandsOf({ services, networks }: Application, image: str
     ]
     const connects = others.map(({ network: other, settings }) => [
       ...['network', 'connect', other, container],
-      ...settings.map((one) => `--${one}`),
+      ...settings.map((setting) => `--${setting}`),
     ])
     return [[...create, image, 'sleep', '1000000'], ...connects, ['start', container]]
   }

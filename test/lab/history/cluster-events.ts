@@ -22,12 +22,12 @@ import { underlayMtu } from './world.ts'
 const data = '/var/lib/midonet'
 const waitMs = 120_000
 
-const othersOf = ({ world, machine }: Scene) => world.machines.filter((one) => one !== machine)
+const othersOf = ({ world, machine }: Scene) => world.machines.filter((host) => host !== machine)
 
 /** Records violations, and ends the event if there are any. */
 async function demand({ invariants }: Scene, check: Promise<string[]>): Promise<void> {
   const violations = await check
-  for (const one of violations) invariants.violations.add(one)
+  for (const violation of violations) invariants.violations.add(violation)
   if (violations.length > 0) throw new EngineError('the event was not completed')
 }
 
@@ -69,7 +69,9 @@ async function awaitAddresses(scene: Scene): Promise<void> {
   const expected = await Promise.all(machines.map(({ index }) => cluster.addressOf(index)))
   const find = async ({ engine, name }: Machine) => {
     const known = (await clusterOf(engine))?.hosts.map(({ address }) => address) ?? []
-    return expected.every((one) => known.includes(one)) ? [] : [`settling: ${name} knows ${known}`]
+    return expected.every((address) => known.includes(address))
+      ? []
+      : [`settling: ${name} knows ${known}`]
   }
   await demand(
     scene,
@@ -128,7 +130,7 @@ export const clusterEvents = {
   },
   async 'power-cut'(scene) {
     const { world, machine, random } = scene
-    await Promise.all(world.machines.map((one) => world.reboot(one)))
+    await Promise.all(world.machines.map((machine) => world.reboot(machine)))
     const starting = [bootSomehow(machine, random)]
     // In most cases, Docker on the first host has given up before a quorum exists.
     if (random.below(4) > 0) {
@@ -137,8 +139,8 @@ export const clusterEvents = {
       await demand(scene, checkLossIsReported([machine]))
     }
     const others = othersOf(scene)
-    for (const one of random.below(2) === 0 ? others : others.reverse()) {
-      const booting = bootSomehow(one, random)
+    for (const machine of random.below(2) === 0 ? others : others.reverse()) {
+      const booting = bootSomehow(machine, random)
       starting.push(booting)
       await Promise.race([Promise.allSettled([booting]), sleep(random.below(10_000))])
     }
@@ -208,13 +210,13 @@ export const clusterEvents = {
   async recover(scene) {
     const { world, machine, random } = scene
     const others = othersOf(scene)
-    await Promise.all(others.map((one) => world.reboot(one)))
+    await Promise.all(others.map((machine) => world.reboot(machine)))
     await awaitQuorum(scene, [machine], false)
     await demand(scene, checkLossIsReported([machine]))
     await must(machine.engine, 'cluster', 'recover')
     await awaitQuorum(scene, [machine])
     // Together, the old voters have a quorum of their own.
-    await Promise.all(others.map((one) => bootSomehow(one, random)))
+    await Promise.all(others.map((machine) => bootSomehow(machine, random)))
     await demand(scene, checkCluster(world.machines))
   },
   async clone(scene) {
@@ -248,7 +250,7 @@ export const clusterEvents = {
   },
   async 'new-addresses'(scene) {
     const { machines } = scene.world
-    const addresses = await Promise.all(machines.map((one) => renumber(scene, one)))
+    const addresses = await Promise.all(machines.map((machine) => renumber(scene, machine)))
     const find = async ({ engine, index, name }: Machine) => {
       const { stdout } = await engine.run('ss', '-Hltn', 'sport = 7381')
       const isMoved = stdout.includes(`${await scene.world.cluster.addressOf(index)}:`)
@@ -260,7 +262,7 @@ export const clusterEvents = {
     )
     const reconnect = async (machine: Machine) => {
       const peers = addresses.filter((_, at) => machines[at] !== machine)
-      const flags = peers.flatMap((one) => ['--peer', one])
+      const flags = peers.flatMap((peer) => ['--peer', peer])
       const { code, stdout, stderr } = await machine.engine.midonet('cluster', 'address', ...flags)
       return { code, output: `${stdout}${stderr}` }
     }

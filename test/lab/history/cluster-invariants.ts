@@ -64,7 +64,9 @@ async function onEach(
   withinMs: number,
   find: (machine: Machine) => Promise<string[]>,
 ): Promise<string[]> {
-  return (await Promise.all(machines.map((one) => lasting(withinMs, () => find(one))))).flat()
+  return (
+    await Promise.all(machines.map((machine) => lasting(withinMs, () => find(machine))))
+  ).flat()
 }
 
 /** Waits until the cluster of `members` has settled, and returns the violations. `others` are single hosts. */
@@ -72,22 +74,24 @@ export async function checkCluster(
   members: readonly Machine[],
   others: readonly Machine[] = [],
 ): Promise<string[]> {
-  const unsettled = await onEach(members, limits.settleMs, (one) =>
-    findUnsettled(one, members.length),
+  const unsettled = await onEach(members, limits.settleMs, (machine) =>
+    findUnsettled(machine, members.length),
   )
   if (unsettled.length > 0) return unsettled
   return [
     ...(await onEach([...members, ...others], limits.honestyMs, findStrayKey)),
-    ...(await onEach(members, limits.honestyMs, (one) => findVerdict(one, 0, 'cluster', 'status'))),
+    ...(await onEach(members, limits.honestyMs, (machine) =>
+      findVerdict(machine, 0, 'cluster', 'status'),
+    )),
   ]
 }
 
 /** Returns the violations of hosts that have lost a voter, or were removed. */
 export function checkLossIsReported(machines: readonly Machine[]): Promise<string[]> {
-  return onEach(machines, limits.honestyMs, async (one) => {
-    if ((await problemsOf(one)).length === 0)
-      return [`honesty: a voter is lost, but the status of ${one.name} has no problem`]
-    return findVerdict(one, 1, 'cluster', 'status')
+  return onEach(machines, limits.honestyMs, async (machine) => {
+    if ((await problemsOf(machine)).length === 0)
+      return [`honesty: a voter is lost, but the status of ${machine.name} has no problem`]
+    return findVerdict(machine, 1, 'cluster', 'status')
   })
 }
 

@@ -114,9 +114,9 @@ export class Containers {
   /** Reads the names from Docker. A container that has just ended has none. */
   async inspect(): Promise<void> {
     this.scan()
-    for (const one of this.all)
-      one.inspected = await this.#engine
-        .askDocker<Inspected>(`/containers/${one.id}/json`)
+    for (const container of this.all)
+      container.inspected = await this.#engine
+        .askDocker<Inspected>(`/containers/${container.id}/json`)
         .catch(() => undefined)
   }
 

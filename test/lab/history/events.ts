@@ -55,15 +55,15 @@ function editService(scene: Scene, edit: (service: Service) => Service): Command
   const { services } = scene.world.application
   return setServices(
     scene,
-    services.map((one) => (one === chosen ? edit(one) : one)),
+    services.map((service) => (service === chosen ? edit(service) : service)),
   )
 }
 
 function editNetwork(scene: Scene, edit: (network: Network) => Partial<Network>): Command {
   const { world, random } = scene
   const chosen = choose(random, Object.keys(anyService(scene).networks))
-  const networks = world.application.networks.map((one) =>
-    one.name === chosen ? { ...one, ...edit(one) } : one,
+  const networks = world.application.networks.map((network) =>
+    network.name === chosen ? { ...network, ...edit(network) } : network,
   )
   world.application = { ...world.application, networks }
   return () => world.up()
@@ -115,7 +115,9 @@ async function update({ id }: Container, engine: Engine): Promise<void> {
     HostConfig: old.HostConfig,
     NetworkingConfig: { EndpointsConfig: { [first]: settingsOn(first) } },
   })
-  for (const network of Object.keys(old.NetworkSettings.Networks).filter((one) => one !== first))
+  for (const network of Object.keys(old.NetworkSettings.Networks).filter(
+    (network) => network !== first,
+  ))
     await client
       .getNetwork(network)
       .connect({ Container: name, EndpointConfig: settingsOn(network) })
@@ -126,7 +128,7 @@ async function update({ id }: Container, engine: Engine): Promise<void> {
 const commands = {
   ...listCommands,
   'edit-lists': (scene) =>
-    editService(scene, (one) => withNewLists(scene.random, scene.world.application, one)),
+    editService(scene, (service) => withNewLists(scene.random, scene.world.application, service)),
   'move-service': (scene) =>
     editService(scene, ({ name }) => {
       const { random, world } = scene
@@ -136,7 +138,9 @@ const commands = {
   'add-service'(scene) {
     const { application } = scene.world
     const numbers = application.services.map(({ name }) => Number(name.slice(1)))
-    const free = Array.from({ length: 10 }, (_, at) => at).find((one) => !numbers.includes(one))
+    const free = Array.from({ length: 10 }, (_, at) => at).find(
+      (number) => !numbers.includes(number),
+    )
     if (free === undefined) return () => scene.world.up()
     const added = drawService(scene.random, application, free)
     return setServices(scene, [
@@ -149,13 +153,13 @@ const commands = {
     const chosen = anyService(scene)
     return setServices(
       scene,
-      services.filter((one) => one !== chosen || services.length <= 3),
+      services.filter((service) => service !== chosen || services.length <= 3),
     )
   },
   scale: (scene) =>
-    editService(scene, (one) => ({
-      ...one,
-      replicas: one.published || one.isNamed ? 1 : (one.replicas % 3) + 1,
+    editService(scene, (service) => ({
+      ...service,
+      replicas: service.published || service.isNamed ? 1 : (service.replicas % 3) + 1,
     })),
   'change-mtu': (scene) => editNetwork(scene, ({ mtu }) => ({ mtu: mtu === 1500 ? 1400 : 1500 })),
   'toggle-observe': (scene) =>
@@ -183,16 +187,20 @@ const commands = {
       await world.up()
     },
   'docker-restart': (scene) =>
-    withContainer(scene, (one, engine) => () => engine.mustDocker('restart', one.id)),
-  reconnect: (scene) => withContainer(scene, (one, engine) => reconnect(scene, one, engine)),
+    withContainer(scene, (container, engine) => () => engine.mustDocker('restart', container.id)),
+  reconnect: (scene) =>
+    withContainer(scene, (container, engine) => reconnect(scene, container, engine)),
   rename: (scene) =>
-    withContainer(scene, (one, engine) => async () => {
-      const [, , renamed] = namesOf(one.service)
-      const number = one.inspected?.Config.Labels['com.docker.compose.container-number']
-      scene.invariants.expectRenaming(one)
-      const service = scene.world.application.services.find(({ name }) => name === one.service)
-      const name = one.name === renamed && service ? containerNameOf(service, number) : renamed
-      const { code, stderr } = await engine.docker('rename', one.id, name)
+    withContainer(scene, (container, engine) => async () => {
+      const [, , renamed] = namesOf(container.service)
+      const number = container.inspected?.Config.Labels['com.docker.compose.container-number']
+      scene.invariants.expectRenaming(container)
+      const service = scene.world.application.services.find(
+        ({ name }) => name === container.service,
+      )
+      const name =
+        container.name === renamed && service ? containerNameOf(service, number) : renamed
+      const { code, stderr } = await engine.docker('rename', container.id, name)
       // Another replica may have the name.
       if (code !== 0 && !stderr.includes('already in use')) throw new EngineError(stderr)
     }),
@@ -345,7 +353,7 @@ const others = {
     await invariants.checkSafety()
     await machine.engine.mustDocker('rm', '--force', 'one-off')
   },
-  update: (scene) => withContainer(scene, (one, engine) => () => update(one, engine))(),
+  update: (scene) => withContainer(scene, (container, engine) => () => update(container, engine))(),
   'restart-dockerd': (scene) => restartDocker(scene, false),
   'live-restore': (scene) => restartDocker(scene, true),
   'move-data-root': moveDataRoot,
@@ -411,7 +419,7 @@ const others = {
   'one-day': () => sleep(24 * hourMs),
   async 'change-answer'({ world, random }) {
     const [name, addresses] = choose(random, Object.entries(servers))
-    world.answers.set(name, addresses.find((one) => one !== world.answers.get(name)) ?? '')
+    world.answers.set(name, addresses.find((address) => address !== world.answers.get(name)) ?? '')
     for (const { cache } of world.containers) cache.delete(name)
   },
   'dns-fails': (scene) => failDns(scene, 'fails'),
@@ -434,7 +442,7 @@ const starts = {
     // The releases ignore labels, and the first one rejects a DNS name on an internal network.
     const accepted = (network: string, options: Options) =>
       networks.some(({ name, isInternal }) => name === network && isInternal)
-        ? { ...options, egress: options.egress?.filter((one) => !isDomainEntry(one)) }
+        ? { ...options, egress: options.egress?.filter((entry) => !isDomainEntry(entry)) }
         : options
     const edit = ({ labels, ...service }: Service) => ({
       ...service,

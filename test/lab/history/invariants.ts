@@ -114,15 +114,18 @@ export class Invariants {
     this.#previous = undefined
     await this.checkSafety()
     if (this.violations.size === 0 && this.#world.isCluster)
-      for (const one of await checkCluster(this.#world.machines)) this.violations.add(one)
+      for (const violation of await checkCluster(this.#world.machines))
+        this.violations.add(violation)
     if (this.violations.size === 0) await this.checkStatus()
     if (this.violations.size === 0) await this.#checkTruth()
     // A name that has ended is denied from the next event on, because the agent learns of it asynchronously.
-    for (const one of this.#world.containers)
-      one.possibleNames = one.possibleNames.filter(
+    for (const container of this.#world.containers)
+      container.possibleNames = container.possibleNames.filter(
         (name) =>
-          name === one.service ||
-          one.addresses.some((address) => one.namesOn(networkOf(address) ?? '').includes(name)),
+          name === container.service ||
+          container.addresses.some((address) =>
+            container.namesOn(networkOf(address) ?? '').includes(name),
+          ),
       )
   }
 
@@ -177,7 +180,8 @@ export class Invariants {
       paths = paths.filter((_, at) => results[at] === undefined)
       return paths.map(describe)
     })
-    for (const one of failures) this.violations.add(`independence: no new connection from ${one}`)
+    for (const failure of failures)
+      this.violations.add(`independence: no new connection from ${failure}`)
   }
 
   /** Tries the allowed connections that are not known to work, and returns what fails. */
@@ -192,7 +196,7 @@ export class Invariants {
       .filter(({ name, replicas, networks }) => {
         const isAttached = ({ service, addresses }: Container) =>
           service === name &&
-          Object.keys(networks).every((one) => addresses.map(networkOf).includes(one))
+          Object.keys(networks).every((network) => addresses.map(networkOf).includes(network))
         return containers.filter(isAttached).length < replicas
       })
     const paths = [...pathsOf(this.#world), ...this.balanced].filter(
@@ -227,7 +231,7 @@ export class Invariants {
     const { application, containers } = this.#world
     const kept = Object.entries(application.storedLists ?? {}).map(([name, entries]) => [
       name,
-      entries.filter((one) => before.storedLists?.[name]?.includes(one)),
+      entries.filter((listed) => before.storedLists?.[name]?.includes(listed)),
     ])
     const common = { ...application, storedLists: Object.fromEntries(kept) }
     for (const { service, gateway: network = '', cache } of containers)
@@ -284,12 +288,12 @@ export class Invariants {
 
   #checkAddresses(): void {
     const owners = new Map<string, Container>()
-    for (const one of this.#world.containers)
-      for (const address of one.addresses) {
+    for (const container of this.#world.containers)
+      for (const address of container.addresses) {
         const other = owners.get(address)
         if (other !== undefined)
-          this.violations.add(`safety: ${other.name} and ${one.name} both have ${address}`)
-        owners.set(address, one)
+          this.violations.add(`safety: ${other.name} and ${container.name} both have ${address}`)
+        owners.set(address, container)
       }
   }
 
@@ -320,7 +324,7 @@ export class Invariants {
   #mayResolve({ service, gateway = '' }: Container, name: string): boolean {
     return this.#files.some((file) => {
       // A query does not show its way, and the default route can move during an event.
-      const networks = this.#previous ? file.networks.map((one) => one.name) : [gateway]
+      const networks = this.#previous ? file.networks.map((network) => network.name) : [gateway]
       return networks.some((network) => resolves(file, { service, network }, name))
     })
   }
@@ -413,12 +417,14 @@ export class Invariants {
     const { application, containers, machines } = this.#world
     const problemDetails = (await Promise.all(machines.map(problemsOf))).flat()
     const isTrue = (code: string, message: string) => {
-      const subject = containers.find((one) => isAbout(message, one))
+      const subject = containers.find((container) => isAbout(message, container))
       if (subject === undefined) return false
       if (code === 'service-name-lost') return exceptions.hasLostAlias(subject)
       const [, entry, network = ''] = /entry "(.+?)" on network \w+_(\w+)/.exec(message) ?? []
       if (code !== 'policy-entry-unused' || entry === undefined) return false
-      const names = containers.flatMap((one) => (one === subject ? [] : one.namesOn(network)))
+      const names = containers.flatMap((container) =>
+        container === subject ? [] : container.namesOn(network),
+      )
       return !canMatch(application, { service: subject.service, network }, entry, names)
     }
     return problemDetails.filter(({ code, message }) => !isTrue(code, message))
@@ -429,14 +435,16 @@ export class Invariants {
     const partial = containers.filter(({ service }) => isPartial(application, service))
     const findings = await lasting(limits.honestyMs, async () => {
       const problems = await this.#problems()
-      const reports = ({ code, message }: { code: string; message: string }, one: Container) =>
-        code === 'policy-bypassed' && isAbout(message, one)
+      const reports = (
+        { code, message }: { code: string; message: string },
+        container: Container,
+      ) => code === 'policy-bypassed' && isAbout(message, container)
       return [
         ...problems
-          .filter((problem) => !partial.some((one) => reports(problem, one)))
+          .filter((problem) => !partial.some((container) => reports(problem, container)))
           .map(({ code, message }) => `everything works, but the status has ${code}: ${message}`),
         ...partial
-          .filter((one) => !problems.some((problem) => reports(problem, one)))
+          .filter((container) => !problems.some((problem) => reports(problem, container)))
           .map(({ name }) => `the status lacks policy-bypassed for ${name}`),
       ]
     })

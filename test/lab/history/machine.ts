@@ -144,6 +144,7 @@ export class Machine {
   }
 
   #closeSockets(): void {
-    for (const one of [this.containers, this.outside, this.#host, ...this.upstreams]) one?.close()
+    for (const closable of [this.containers, this.outside, this.#host, ...this.upstreams])
+      closable?.close()
   }
 }

@@ -125,7 +125,9 @@ function entriesOf(
   const list = here.isObserved ? undefined : here[direction]
   const carried = all
     .filter((other) => isExternal && other !== here)
-    .flatMap((other) => (other[direction] ?? []).map(parse).filter((one) => isCarried(one, other)))
+    .flatMap((other) =>
+      (other[direction] ?? []).map(parse).filter((entry) => isCarried(entry, other)),
+    )
   return [...(list ?? ['any']).map(parse), ...carried]
 }
 
@@ -184,7 +186,9 @@ export function canMatch(
   if (entry.kind === 'container') return names.includes(entry.peer)
   if (entry.kind === 'subnet' && entry.peer.includes(':')) return here.isDualStack === true
   if (entry.kind === 'any' || networkOf(entry.peer) === network) return true
-  return !here.isInternal || (isCarried(entry, here) && all.some((one) => !one.isInternal))
+  return (
+    !here.isInternal || (isCarried(entry, here) && all.some((settings) => !settings.isInternal))
+  )
 }
 
 /** Returns the application with all of its lists enforced. */

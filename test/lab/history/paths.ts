@@ -36,7 +36,8 @@ function pathsBetween(from: Container, to: Container): Path[] {
   return to.addresses.flatMap((address) => {
     const server = { container: to, network: networkOf(address), address }
     const own = from.addresses.find(
-      (one) => networkOf(one) === server.network && one.includes(':') === address.includes(':'),
+      (source) =>
+        networkOf(source) === server.network && source.includes(':') === address.includes(':'),
     )
     const client = { container: from, network: own && server.network, address: own ?? '' }
     // Networks are isolated whatever the lists say, so one port is enough there.
@@ -108,7 +109,9 @@ function isAllowedBy(
   // Compose updates one container after the other, so each end may follow a different file.
   const allows = ({ container, network = '' }: End, direction: Direction, peer: Peer) =>
     container === undefined ||
-    files.some((one) => passes(one, { service: container.service, network }, direction, peer, port))
+    files.some((file) =>
+      passes(file, { service: container.service, network }, direction, peer, port),
+    )
   // The client's list sees the VIP, and the server's list sees the real client.
   const dialed = vip === undefined ? peerOf(server) : { address: vip, names: [] }
   return allows(client, 'egress', dialed) && allows(server, 'ingress', peerOf(client))

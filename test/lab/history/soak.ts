@@ -61,7 +61,7 @@ export async function soak(t: ExecutionContext, settings: Settings): Promise<voi
   const names = outcomes.flatMap(({ history }) => history.steps.map(([name]) => name)).sort()
   const sum = (kind: keyof Outcome['probes']) =>
     outcomes.reduce((total, { probes }) => total + probes[kind], 0)
-  const count = (name: string) => `${name} ${names.filter((one) => one === name).length}`
+  const count = (name: string) => `${name} ${names.filter((known) => known === name).length}`
   t.log(`SEED=${seed}: ${names.length} events in ${outcomes.length} applications`)
   t.log(`${sum('allowed')} allowed and ${sum('denied')} denied connections were tried`)
   t.log(`${sum('outages')} outages were checked for open and new connections`)

@@ -45,7 +45,7 @@ export class Station {
   }
 
   close(): void {
-    for (const one of this.#open) one.destroy()
+    for (const socket of this.#open) socket.destroy()
     this.#open.clear()
     if (this.#fd !== undefined) closeSync(this.#fd)
     this.#fd = undefined
@@ -53,7 +53,7 @@ export class Station {
 
   readAddresses(): string[] {
     const all = Object.values(inNamespace(this.#namespace, networkInterfaces))
-    return all.flatMap((one) => one ?? []).map(({ address }) => address)
+    return all.flatMap((addresses) => addresses ?? []).map(({ address }) => address)
   }
 
   /** Starts servers that greet with the station's ID. A TCP server then echoes its input. */

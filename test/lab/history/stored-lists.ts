@@ -81,7 +81,7 @@ function removeEntry(scene: Scene): Command {
   const [name = '', entries = []] = anyList(scene) ?? []
   const removed = scene.random.pick(entries)
   if (removed === undefined) return setList(scene)
-  const rest = entries.filter((one) => one !== removed)
+  const rest = entries.filter((entry) => entry !== removed)
   let attempts = 0
   return change(scene, name, rest, () =>
     policy(scene, ['remove', name, removed], attempts++ > 0 ? /has no entry/ : undefined),
@@ -110,7 +110,7 @@ function deleteList(scene: Scene): Command {
     return () => policy(scene, ['rm', name], attempts++ > 0 ? /no stored list|by network/ : isLeft)
   }
   return async () => {
-    if (!world.containers.some(({ service }) => users.some((one) => one.name === service))) return
+    if (!world.containers.some(({ service }) => users.some((user) => user.name === service))) return
     const { code, stderr } = await scene.machine.engine.midonet('policy', 'rm', name)
     if (code === 0) invariants.violations.add(`safety: the list ${name} was deleted while in use`)
     else if (!stderr.includes('is in use by container')) throw new EngineError(stderr)
@@ -131,16 +131,16 @@ export function referToLists(scene: Scene, isEveryService = false): Command {
   }
   const { services, networks } = world.application
   const chosen = choose(random, services)
-  const edited = services.map((one) => {
-    if (one !== chosen && !isEveryService) return one
-    if (one.labels !== undefined) return { ...one, labels: refer(one.labels) }
-    const lists = Object.entries(one.networks).map(([network, own]) => [network, refer(own)])
-    return { ...one, networks: Object.fromEntries(lists) }
+  const edited = services.map((service) => {
+    if (service !== chosen && !isEveryService) return service
+    if (service.labels !== undefined) return { ...service, labels: refer(service.labels) }
+    const lists = Object.entries(service.networks).map(([network, own]) => [network, refer(own)])
+    return { ...service, networks: Object.fromEntries(lists) }
   })
   world.application = {
     ...world.application,
     services: edited,
-    networks: networks.map((one) => (random.below(6) === 0 ? refer(one) : one)),
+    networks: networks.map((network) => (random.below(6) === 0 ? refer(network) : network)),
   }
   return async () => {
     for (const create of creations) await create()

@@ -50,7 +50,7 @@ export class World {
   }
 
   async close(): Promise<void> {
-    for (const one of this.machines) one.close()
+    for (const machine of this.machines) machine.close()
     await (this.#cluster ?? this.machine(0).engine).close()
   }
 
@@ -112,8 +112,8 @@ export class World {
 
   /** Runs Compose on each host that has services. @throws EngineError */
   compose(...words: string[]): Promise<void> {
-    return this.#onAll(async (one) => {
-      if (this.servicesOn(one).length > 0) await this.composeOn(one, ...words)
+    return this.#onAll(async (machine) => {
+      if (this.servicesOn(machine).length > 0) await this.composeOn(machine, ...words)
     })
   }
 
@@ -129,7 +129,7 @@ export class World {
     const networks = JSON.stringify(this.application.networks)
     // The manual says that a network must be removed on all hosts before its options can change.
     if (this.isCluster && networks !== (this.#networks ?? networks))
-      await this.#onAll((one) => this.clear(one))
+      await this.#onAll((machine) => this.clear(machine))
     this.#networks = networks
     await this.#onAll(async (machine) => {
       if (this.standIns.has(machine)) return
@@ -180,7 +180,7 @@ export class World {
 
   async #prepare(start: () => Promise<void>): Promise<World> {
     try {
-      for (const one of this.machines) await one.prepare()
+      for (const machine of this.machines) await machine.prepare()
       await start()
       return this
     } catch (error) {

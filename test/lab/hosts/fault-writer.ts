@@ -221,7 +221,7 @@ function verdicts<S, I, O>(model: Model<S, I, O>, recorder: Recorder<I, O>): rea
     const verdict = checkHistory(model, history)
     if (verdict.kind === 'linearizable') return []
     const order = verdict.kind === 'not' ? verdict.order : []
-    const rest = history.filter((one) => !order.includes(one)).slice(0, 5)
+    const rest = history.filter((operation) => !order.includes(operation)).slice(0, 5)
     const explained = JSON.stringify({ order: order.slice(-4), rest })
     return [`${key}: ${history.length} calls are ${verdict.kind} linearizable: ${explained}`]
   })

@@ -108,7 +108,7 @@ const agentFaults: readonly HostFault[] = [
       const { dir } = world.hosts.stage(host)
       const replica = `${dir}/state/replica`
       await restartAgent(world, host, () => {
-        for (const name of readdirSync(replica).filter((one) => /\.(log|ldb)$/.test(one)))
+        for (const name of readdirSync(replica).filter((file) => /\.(log|ldb)$/.test(file)))
           writeFileSync(`${replica}/${name}`, 'damaged on purpose')
       })
       const log = () => world.hosts.stage(host).said

@@ -20,7 +20,7 @@ export const stations: readonly Station[] = [
 
 /** A station by its name. @throws HostsError */
 export function stationOf(name: string): Station {
-  const found = stations.find((one) => one.name === name)
+  const found = stations.find((station) => station.name === name)
   if (found === undefined) throw new HostsError(`there is no station ${name}`)
   return found
 }

@@ -53,7 +53,7 @@ export class Mesh {
 }
 
 function begin(station: Station, all: readonly Station[]): Member {
-  const others = all.filter((one) => one !== station).map(addressOf)
+  const others = all.filter((other) => other !== station).map(addressOf)
   const words = ['netns', 'exec', `hs-${station.name}`, process.execPath, child, String(port)]
   const started = spawn('ip', [...words, ...others], { stdio: ['pipe', 'pipe', 'inherit'] })
   const lines = createInterface({ input: started.stdout })[Symbol.asyncIterator]()

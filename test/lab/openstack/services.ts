@@ -21,9 +21,9 @@ const urls = {
 }
 const catalog = Object.entries(urls).map(([type, url]) => ({
   ...{ type, id: type, name: type },
-  endpoints: ['public', 'internal', 'admin'].map((one) => ({
-    id: one,
-    interface: one,
+  endpoints: ['public', 'internal', 'admin'].map((scope) => ({
+    id: scope,
+    interface: scope,
     region: 'regionOne',
     region_id: 'regionOne',
     url,
@@ -76,7 +76,7 @@ export async function startServices(): Promise<Services> {
   app.post('/compute/os-server-external-events', ({ body }, response) => {
     const received: { name: string; tag: string }[] = body.events
     events.push(...received.map(({ name, tag }) => `${name} ${tag}`))
-    response.json({ events: received.map((one) => ({ ...one, code: 200 })) })
+    response.json({ events: received.map((notification) => ({ ...notification, code: 200 })) })
   })
   app.get('/latest/meta-data/instance-id', (request, response) => {
     const [instance = '', ...rest] = ['Instance-ID', 'Tenant-ID', 'Forwarded-For'].map((name) =>

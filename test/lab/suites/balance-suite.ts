@@ -158,7 +158,7 @@ class BalanceStage extends Stage {
 type Talk = () => string
 
 function countOf(answers: readonly string[], name: string): number {
-  return answers.filter((one) => one === name).length
+  return answers.filter((answer) => answer === name).length
 }
 
 /** Declares the tests. */

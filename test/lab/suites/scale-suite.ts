@@ -120,7 +120,9 @@ function buildNetwork({ ports, hosts, family }: FloodSize) {
   links.addAddress('under', `${address(1)}/16`)
   links.close()
   const others = range(hosts).map((n) => ({ id: `h${n}`, address: address(n + 2), key: 5_000 + n }))
-  const neighbors = others.map((one) => `neighbor add ${one.address} lladdr ${mac(9)} dev under\n`)
+  const neighbors = others.map(
+    (neighbor) => `neighbor add ${neighbor.address} lladdr ${mac(9)} dev under\n`,
+  )
   execFileSync('ip', ['-batch', '-'], { input: neighbors.join('') })
   const items = [
     bridge,

@@ -42,7 +42,7 @@ export class Pings {
     await eventually(t, missing, [])
     const answered = this.#answered
     t.deepEqual(
-      answered.filter((one, at) => one === answered[at - 1]),
+      answered.filter((sequence, at) => sequence === answered[at - 1]),
       [],
       'duplicate replies',
     )

@@ -80,7 +80,7 @@ export class SandboxSite {
   }
 
   close(): void {
-    for (const one of [...this.#sockets, this.upstream]) one.close()
+    for (const closable of [...this.#sockets, this.upstream]) closable.close()
   }
 }
 

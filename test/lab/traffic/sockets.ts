@@ -113,9 +113,9 @@ export class Sockets {
     for (const close of this.#closers.splice(0)) close()
   }
 
-  #keep(one: Socket): Socket {
-    this.#closers.push(() => one.destroy())
-    return one.on('error', () => one.destroy())
+  #keep(socket: Socket): Socket {
+    this.#closers.push(() => socket.destroy())
+    return socket.on('error', () => socket.destroy())
   }
 }
 

@@ -12,8 +12,10 @@ import { type WorldEvent, worldEvent } from './event.ts'
 const up = fc.constantFrom(true, true, true, false)
 const router = fc.nat({ max: 1 })
 
-const balancer = worldEvent('balancer', fc.record({ n: router, adminUp: up }), (world, one) =>
-  world.put(put('loadBalancer', { id: `lb${one.n}`, router: `r${one.n}`, adminUp: one.adminUp })),
+const balancer = worldEvent('balancer', fc.record({ n: router, adminUp: up }), (world, drawn) =>
+  world.put(
+    put('loadBalancer', { id: `lb${drawn.n}`, router: `r${drawn.n}`, adminUp: drawn.adminUp }),
+  ),
 )
 
 const pool = worldEvent(
@@ -44,7 +46,7 @@ const member = worldEvent(
     const place = { pool: `pool${of}${which}`, address: own, port }
     const isTaken = world.topology
       .list('poolMember')
-      .some((one) => one.id !== `m${n}` && placeOf(one) === placeOf(place))
+      .some((member) => member.id !== `m${n}` && placeOf(member) === placeOf(place))
     if (isTaken) return
     const health = status === undefined ? {} : { status }
     world.put(put('poolMember', { id: `m${n}`, ...place, weight, adminUp, ...health }))
@@ -75,7 +77,7 @@ const vip = worldEvent(
     const place = { ...value, address: which === 0 ? formatIp(number) : six }
     const isTaken = world.topology
       .list('vip')
-      .some((one) => one.id !== value.id && listenOf(one) === listenOf(place))
+      .some((vip) => vip.id !== value.id && listenOf(vip) === listenOf(place))
     if (!isTaken) world.put(put('vip', place))
   },
 )
@@ -86,17 +88,17 @@ const remove = worldEvent(
   (world, id) => world.remove(id.startsWith('m') ? 'poolMember' : 'vip', id),
 )
 
-function placeOf(one: { pool: string; address: string; port: number }): string {
-  return `${one.pool} ${one.address} ${one.port}`
+function placeOf(member: { pool: string; address: string; port: number }): string {
+  return `${member.pool} ${member.address} ${member.port}`
 }
 
-function listenOf(one: {
+function listenOf(vip: {
   loadBalancer: string
   protocol: string
   address: string
   port: number
 }): string {
-  return `${one.loadBalancer} ${one.protocol} ${one.address} ${one.port}`
+  return `${vip.loadBalancer} ${vip.protocol} ${vip.address} ${vip.port}`
 }
 
 /** A random change to load balancing. */

@@ -54,12 +54,12 @@ const prefix = fc.constantFrom(
   '20.128.64.0/18',
 )
 
-const bridge = worldEvent('bridge', fc.record({ n: index(3), adminUp }), (world, one) =>
-  world.put(put('bridge', { id: `b${one.n}`, adminUp: one.adminUp })),
+const bridge = worldEvent('bridge', fc.record({ n: index(3), adminUp }), (world, drawn) =>
+  world.put(put('bridge', { id: `b${drawn.n}`, adminUp: drawn.adminUp })),
 )
 
-const router = worldEvent('router', fc.record({ n: index(2), adminUp }), (world, one) =>
-  world.put(put('router', { id: `r${one.n}`, adminUp: one.adminUp })),
+const router = worldEvent('router', fc.record({ n: index(2), adminUp }), (world, drawn) =>
+  world.put(put('router', { id: `r${drawn.n}`, adminUp: drawn.adminUp })),
 )
 
 const exteriorPort = worldEvent(
@@ -73,17 +73,17 @@ const exteriorPort = worldEvent(
     hosts: fc.uniqueArray(fc.constantFrom(2, 3, 4), { maxLength: 2 }),
     vlan,
   }),
-  (world, one) => {
-    const id = `p${one.n}`
-    const mac = one.mac === undefined ? undefined : formatMac(one.mac)
-    const addresses = one.hosts.map((n) => formatIp(address(one.subnet, n)))
-    if (isTaken(world, id, `b${one.at}`, mac, addresses)) return
-    const addresses6 = one.hosts.map((n) => address6(one.subnet, n))
+  (world, drawn) => {
+    const id = `p${drawn.n}`
+    const mac = drawn.mac === undefined ? undefined : formatMac(drawn.mac)
+    const addresses = drawn.hosts.map((n) => formatIp(address(drawn.subnet, n)))
+    if (isTaken(world, id, `b${drawn.at}`, mac, addresses)) return
+    const addresses6 = drawn.hosts.map((n) => address6(drawn.subnet, n))
     const stations = mac === undefined ? [] : [{ mac, addresses, addresses6 }]
-    const port = bridgePort(id, one.at)
+    const port = bridgePort(id, drawn.at)
     world.put(
-      put('port', { ...port, adminUp: one.adminUp, stations, ...one.vlan }),
-      put('binding', { id, host, interface: `if${one.n}` }),
+      put('port', { ...port, adminUp: drawn.adminUp, stations, ...drawn.vlan }),
+      put('binding', { id, host, interface: `if${drawn.n}` }),
     )
   },
 )
@@ -110,8 +110,8 @@ const removePort = worldEvent('remove port', index(8), (world, n) => {
 
 /** Removes the routes of a router port, which must be deleted before the port. */
 function dropRoutes(world: World, port: string): void {
-  for (const one of world.topology.list('route'))
-    if (one.port === port) world.remove('route', one.id)
+  for (const route of world.topology.list('route'))
+    if (route.port === port) world.remove('route', route.id)
 }
 
 function routerPort(id: string, n: number, at: number, isUp: boolean): RouterPort {
@@ -260,7 +260,7 @@ const route6 = worldEvent(
 function portOf(world: World, at: number, pick: number): RouterPort | undefined {
   const ports = world.topology
     .list('port')
-    .filter((one) => one.kind === 'router' && one.router === `r${at}`)
+    .filter((port) => port.kind === 'router' && port.router === `r${at}`)
   const port = ports[pick % Math.max(1, ports.length)]
   return port?.kind === 'router' ? port : undefined
 }
@@ -287,7 +287,9 @@ const wait = worldEvent('wait', fc.constantFrom(200, 1_000, 4_000, 16_000, 70_00
 /** Addresses a packet to a router that is reachable from the interface, if there is one. */
 export function aim(world: World, key: FlowKey, interfaceName: string, pick: number): void {
   const ports = world.topology.list('port')
-  const bound = world.topology.list('binding').find((one) => one.interface === interfaceName)
+  const bound = world.topology
+    .list('binding')
+    .find((binding) => binding.interface === interfaceName)
   const ingress = ports.find(({ id }) => id === bound?.id)
   const reached =
     ingress?.kind === 'router'
@@ -340,7 +342,7 @@ const restart = worldEvent(
   fc.tuple(fc.array(topologyChange, { maxLength: 4 }), fc.boolean()),
   (world, [meanwhile, isRemembered]) =>
     world.restart(() => {
-      for (const one of meanwhile) one.run(world)
+      for (const event of meanwhile) event.run(world)
     }, isRemembered),
 )
 

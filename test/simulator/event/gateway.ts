@@ -91,7 +91,7 @@ function close(world: World, id: string): void {
 function drop(world: World, id: string, wanted: readonly Rule[]): void {
   const chains: readonly string[] = Object.values(uplinkChains(id))
   for (const rule of world.topology.list('rule'))
-    if (chains.includes(rule.chain) && !wanted.some((one) => one.id === rule.id))
+    if (chains.includes(rule.chain) && !wanted.some((kept) => kept.id === rule.id))
       world.remove('rule', rule.id)
 }
 

@@ -32,7 +32,7 @@ const mirror = worldEvent(
     conditions: fc.array(ingressCondition, { maxLength: 2 }),
     toPort: port,
   }),
-  (world, { n, ...one }) => world.put(put('mirror', { id: `m${n}`, ...one })),
+  (world, { n, ...drawn }) => world.put(put('mirror', { id: `m${n}`, ...drawn })),
 )
 
 const removeMirror = worldEvent('remove mirror', fc.nat({ max: 3 }), (world, n) =>

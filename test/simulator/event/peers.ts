@@ -45,7 +45,7 @@ const member = worldEvent(
   (world, { who, at, isThere }) => {
     const isTaken = world.topology
       .list('zoneMember')
-      .some((one) => one.address === at && one.host !== who)
+      .some((member) => member.address === at && member.host !== who)
     if (!isThere) world.remove('zoneMember', zoneMemberId('z', who))
     else if (!isTaken) join(world, who, at)
   },
@@ -92,15 +92,15 @@ const remoteNeighbor = worldEvent(
     id: fc.constantFrom('q0', 'q1', 'l0b', 'l1b', 'l2a'),
     isPresent: fc.constantFrom(true, true, false),
   }),
-  (world, one) => {
-    const text = one.isSix ? address6(one.s, one.n) : formatIp(address(one.s, one.n))
-    const id = learnedNeighborId(`r${one.at}`, text)
-    if (!one.isPresent) {
+  (world, drawn) => {
+    const text = drawn.isSix ? address6(drawn.s, drawn.n) : formatIp(address(drawn.s, drawn.n))
+    const id = learnedNeighborId(`r${drawn.at}`, text)
+    if (!drawn.isPresent) {
       world.remove('learnedNeighbor', id)
       return
     }
-    const learned = { id, router: `r${one.at}`, port: one.id, address: text, host: 'host-2' }
-    world.put(put('learnedNeighbor', { ...learned, mac: formatMac(one.mac) }))
+    const learned = { id, router: `r${drawn.at}`, port: drawn.id, address: text, host: 'host-2' }
+    world.put(put('learnedNeighbor', { ...learned, mac: formatMac(drawn.mac) }))
   },
 )
 

@@ -115,7 +115,7 @@ export const action: fc.Arbitrary<RuleAction> = fc.oneof(
       targets: fc.tuple(
         fc
           .record({ first: fc.oneof(publicIp, publicIp6), ports: natPorts })
-          .map((one) => ({ ...one, last: one.first })),
+          .map((target) => ({ ...target, last: target.first })),
       ),
       verdict,
     }),
@@ -156,7 +156,7 @@ function policyEvent<T>(
 const rule = policyEvent(
   'rule',
   fc.record({ n: fc.nat({ max: 15 }), chain, condition, action }),
-  (world, { n, ...one }) => world.put(put('rule', { id: `rule${n}`, position: n, ...one })),
+  (world, { n, ...drawn }) => world.put(put('rule', { id: `rule${n}`, position: n, ...drawn })),
 )
 
 const removeRule = policyEvent('remove rule', fc.nat({ max: 15 }), (world, n) =>

@@ -109,7 +109,7 @@ const traceRequest = worldEvent(
     limit: fc.constantFrom(1, 5, 1000),
     enabled: fc.constantFrom(true, true, false),
   }),
-  (world, { n, ...one }) => world.put(put('traceRequest', { id: `t${n}`, ...one })),
+  (world, { n, ...drawn }) => world.put(put('traceRequest', { id: `t${n}`, ...drawn })),
 )
 
 /** A DHCP client sends a request. The topology does not change. */

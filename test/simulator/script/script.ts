@@ -368,7 +368,9 @@ function readBody(plain: readonly string[], options: Words['options']): Body {
 /** Returns the MAC address for an IPv4 address on the network of an interface. */
 function macFor(world: World, interfaceName: string, text: string): string | undefined {
   const ports = world.topology.list('port')
-  const bound = world.topology.list('binding').find((one) => one.interface === interfaceName)
+  const bound = world.topology
+    .list('binding')
+    .find((binding) => binding.interface === interfaceName)
   const ingress = ports.find(({ id }) => id === bound?.id)
   if (text.includes('::')) return ingress && macOf6(ports, ingress, text)
   if (text.includes(':')) return text
@@ -387,7 +389,9 @@ function macFor(world: World, interfaceName: string, text: string): string | und
 
 function gatewayMac(world: World, interfaceName: string): string {
   const ports = world.topology.list('port')
-  const bound = world.topology.list('binding').find((one) => one.interface === interfaceName)
+  const bound = world.topology
+    .list('binding')
+    .find((binding) => binding.interface === interfaceName)
   const ingress = ports.find(({ id }) => id === bound?.id)
   if (ingress?.kind === 'router') return ingress.mac
   const uplinks = ports.filter((port) => port.kind === 'bridge' && port.bridge === ingress?.bridge)

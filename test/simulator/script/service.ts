@@ -156,7 +156,7 @@ export function clientFrame(
   what: string,
   options: ReadonlyMap<string, string>,
 ): Uint8Array {
-  const [requested, server, from] = ['ask', 'server', 'from'].map((one) => options.get(one))
+  const [requested, server, from] = ['ask', 'server', 'from'].map((option) => options.get(option))
   const src = parseIp(from ?? '') ?? 0
   const to = options.get('to')
   const dst = to === undefined ? 0xffff_ffff : (parseIp(server ?? '') ?? 0)

@@ -25,7 +25,7 @@ test.serial("the commands of Midokura's midonet-cli work", async (t) => {
 test.serial('changes to host interfaces are registered, also without an address', async (t) => {
   const listed = async () => {
     const text = await stage.cli('cli', '-e', 'host', 'host0', 'list', 'interface')
-    return text.split('\n').find((one) => / x0 /.test(one))
+    return text.split('\n').find((line) => / x0 /.test(line))
   }
   await stage.sh('ip link add name x0 type veth peer name x1')
   await eventually(t, listed, / mtu 1500/)

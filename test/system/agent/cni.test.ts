@@ -67,7 +67,9 @@ async function cni(command: string, at: string, config: object = net, more = {})
   const child = engine.spawn('env', ...variables, process.execPath, plugin)
   const ended = new Promise<number | null>((resolve) => child.once('close', resolve))
   child.stdin?.end(JSON.stringify(config))
-  const [out, log] = await Promise.all([child.stdout, child.stderr].map((one) => one && text(one)))
+  const [out, log] = await Promise.all(
+    [child.stdout, child.stderr].map((stream) => stream && text(stream)),
+  )
   const code = await ended
   if (code === 0 && command === 'ADD') attached.set(at, () => cni('DEL', at, config, more))
   if (code === 0 && command === 'DEL') attached.delete(at)

@@ -64,7 +64,8 @@ async function createNetworks(engine: Engine): Promise<void> {
   }
 }
 
-const cli = (...commands: string[]) => m2.midonet('cli', ...commands.flatMap((one) => ['-e', one]))
+const cli = (...commands: string[]) =>
+  m2.midonet('cli', ...commands.flatMap((command) => ['-e', command]))
 const answers = async (place: string, waitS = 2) =>
   (
     await m1.exec('web', 'timeout', String(waitS), 'wget', '-qO-', `http://${place}`)
@@ -168,7 +169,7 @@ test.afterEach.always(async (t) => {
 })
 
 test.after.always(async () => {
-  await Promise.all([browser, rack].map((one) => one?.close()))
+  await Promise.all([browser, rack].map((closable) => closable?.close()))
   await cluster?.close()
   rmSync(dir, { recursive: true })
 })
@@ -551,7 +552,7 @@ test.serial('Prometheus scrapes the metrics and accepts the example rules', asyn
       'midonet_free_addresses{network="back"} == 252',
     ],
     ...['midonet_upcall_duration_seconds_count > 0', 'midonet_switch_connected == 1'],
-    ...drawn.filter((one) => !one.includes('bgp')),
+    ...drawn.filter((label) => !label.includes('bgp')),
   ])
     await waitFor(
       query,

@@ -76,7 +76,9 @@ const tablesOf = (container: string) =>
 async function lookUp(container: string, query: string): Promise<readonly string[]> {
   const { stdout } = await run(`podman exec ${container} /bin/busybox nslookup -timeout=2 ${query}`)
   // nslookup repeats the query for each search domain, and each network adds one.
-  const found = [...stdout.matchAll(/^Name:.*\nAddress: (\S+)/gm)].map(([, one = '']) => one)
+  const found = [...stdout.matchAll(/^Name:.*\nAddress: (\S+)/gm)].map(
+    ([, address = '']) => address,
+  )
   return [...new Set(found)].sort()
 }
 
@@ -168,12 +170,14 @@ test.serial('the options of a network and of a container reach the topology', as
     'ingress-rate=10mbit',
     'security-groups=web',
   ]
-  const flags = options.map((one) => `-o org.midonet.${one}`).join(' ')
+  const flags = options.map((option) => `-o org.midonet.${option}`).join(' ')
   t.like(await create(`--subnet 10.9.0.0/24 ${flags} rich`), { code: 0 })
   t.teardown(() => sh('podman network rm -f -t 0 rich'))
   const own = 'org.midonet.egress-rate=2mbit,org.midonet.allowed-addresses=10.9.0.50+10.10.0.0/24'
   await start('limited', `--network rich:${own}`)
-  const endpoint = (await engine.objects('endpoint')).find((one) => one.address === '10.9.0.2/24')
+  const endpoint = (await engine.objects('endpoint')).find(
+    (endpoint) => endpoint.address === '10.9.0.2/24',
+  )
   t.like(endpoint, { securityGroups: ['web'], allowedAddresses: ['10.9.0.50/32', '10.10.0.0/24'] })
   const policies = JSON.stringify(await engine.objects('qosPolicy'))
   for (const kbps of [10_000, 2_000]) t.regex(policies, new RegExp(`"kbps":${kbps}\\b`))

@@ -105,7 +105,7 @@ async function assertSurvives(
   const listedFlows: unknown[] = JSON.parse(await must(engine, 'flows', '--json')).flows
   for (const flow of flows)
     t.true(
-      listedFlows.some((one) => isDeepStrictEqual(one, flow)),
+      listedFlows.some((listed) => isDeepStrictEqual(listed, flow)),
       JSON.stringify({ flow, listedFlows }),
     )
   t.regex(await must(engine, 'policy', 'suggest', 'trial'), /watched[\s\S]*192\.0\.2\.2:80/)

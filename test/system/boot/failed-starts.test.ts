@@ -41,7 +41,7 @@ async function reported(engine: Engine): Promise<string> {
 
 async function runRemedy(engine: Engine, container: string): Promise<void> {
   const { problems } = await engine.status()
-  const message = problems.find((one) => one.startsWith(`container ${container} `)) ?? ''
+  const message = problems.find((problem) => problem.startsWith(`container ${container} `)) ?? ''
   await engine.mustDocker(...(message.split('run: docker ')[1] ?? '').split(' '))
 }
 

@@ -33,7 +33,7 @@ let sites: TlsSites
 const start = fixture(async () => {
   sites = new TlsSites([listed, unlisted])
   publishSamples(sites, `https://${listed}`)
-  engine = await Engine.start([], {}, (one) => useUpstream(one, upstream))
+  engine = await Engine.start([], {}, (engine) => useUpstream(engine, upstream))
   await shell(
     engine,
     `ip address add ${hostAddress6}/64 dev eth0 nodad

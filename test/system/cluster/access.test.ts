@@ -83,10 +83,10 @@ test.serial('the holder of a token gets neither the key nor the address of a vot
   const seat = { id: '7', host, address: storeAddress, isVoter: true, isDown: false }
   const forged = { ...roster, version: roster.version + 5, members: [...roster.members, seat] }
   const etcd = etcdAt(t, h1, credentials)
-  for (const one of [forged, signRoster(forged, credentials.key)]) {
-    const response = await callHost(h1.address, 'roster', { roster: one }, credentials)
+  for (const candidate of [forged, signRoster(forged, credentials.key)]) {
+    const response = await callHost(h1.address, 'roster', { roster: candidate }, credentials)
     t.is(response.roster.members.length, 1)
-    await etcd.txn([], [putRoster(one)])
+    await etcd.txn([], [putRoster(candidate)])
     await refusesKey()
     await eventually(t, async () => (await readRecords(etcd)).roster[0]?.roster.members.length, 1)
   }
@@ -112,9 +112,9 @@ test.serial('the holder of a token gets neither the key nor the address of a vot
   // One address cannot take all connections.
   const idle = Array.from({ length: 300 }, () => connect(7381, h1.address).on('error', () => {}))
   t.teardown(() => {
-    for (const one of idle) one.destroy()
+    for (const socket of idle) socket.destroy()
   })
-  await Promise.allSettled(idle.map((one) => once(one, 'connect')))
+  await Promise.allSettled(idle.map((socket) => once(socket, 'connect')))
   const hello = `curl -sk -m 20 -d {} https://${h1.address}:7381/hello`
   t.regex(await h1.stage.sh(hello), /"protocol":1/)
 })
@@ -158,7 +158,7 @@ test.serial(
       digest: digestOf(planted.secret),
       expiresMs: Date.now() + 1e7,
     })
-    const claims = before.host.map((one) => put('host', { ...one, noVote: false }))
+    const claims = before.host.map((host) => put('host', { ...host, noVote: false }))
     await etcd.txn([], [plant, ...claims])
     await t.throwsAsync(joinWith(formatToken(planted), h1), { message: /is unknown/ })
     await t.throwsAsync(callHost(h1.address, 'authority', {}, credentials), {
@@ -169,7 +169,7 @@ test.serial(
     t.regex(output, new RegExp(`revoked the token ${parseToken(shared).id}`))
     t.notRegex(output, /rotate/)
     // Its connection may still be open, and it puts back the records from before the removal.
-    const stale = before.roster.map((one) => putRoster(one.roster))
+    const stale = before.roster.map((entry) => putRoster(entry.roster))
     await etcd
       .txn([], [...stale, remove('revoked', serialOf(credentials.key))])
       .catch(() => undefined)
@@ -220,11 +220,14 @@ test.serial(
       publicKey: publicKeyOf(key),
     }
     const forged = { ca: h1.credentials.ca, cert: await issue(stolen, subject, 1e7), key }
-    for (const one of [forged, { ...credentials, ca: forged.ca }]) {
-      await t.throwsAsync(callHost(h1.address, 'certificate', { address: storeAddress }, one), {
-        message: /does not know the key/,
-      })
-      t.false(await canRead(etcdAt(t, h1, one)))
+    for (const presented of [forged, { ...credentials, ca: forged.ca }]) {
+      await t.throwsAsync(
+        callHost(h1.address, 'certificate', { address: storeAddress }, presented),
+        {
+          message: /does not know the key/,
+        },
+      )
+      t.false(await canRead(etcdAt(t, h1, presented)))
     }
     const generation = h1.membership.roster.generation + 1
     const succession = signSuccession(

@@ -160,7 +160,7 @@ test.serial('attach says that Compose has attached the host', async (t) => {
 test.serial('a trace says which container of a name it has chosen', async (t) => {
   await h1.sleeper('twin', 'c_default')
   const trace = (from: string, to: string) =>
-    h2.midonet('trace', from, to).then((one) => one.stdout)
+    h2.midonet('trace', from, to).then((result) => result.stdout)
   const text = await eventually(
     t,
     () => trace('twin', 'c-db-1'),

@@ -48,7 +48,7 @@ test.serial('an interrupted and repeated command encrypts a cluster under traffi
   await formCluster(t, h1, h2)
   const [client, server] = [new Sockets('/run/netns/hs-s1'), new Sockets('/run/netns/hs-s2')]
   t.teardown(() => {
-    for (const one of [client, server]) one.close()
+    for (const sockets of [client, server]) sockets.close()
   })
   await server.serve(7000)
   const talk = await client.connect('10.1.0.2', 7000)

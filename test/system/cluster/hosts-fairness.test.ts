@@ -80,7 +80,7 @@ async function useOf(port: Station): Promise<{ open: number; refused: number }> 
   const { forwarding } = Object(await hosts.stage(0).ask('GET', '/status'))
   const uses: { port: string; open: number; refused: number }[] =
     forwarding.forwarder.portConnections
-  return uses.find((one) => one.port === port) ?? { open: 0, refused: 0 }
+  return uses.find((use) => use.port === port) ?? { open: 0, refused: 0 }
 }
 
 /** Floods until the flooder has reached its limit and further connections are denied. */

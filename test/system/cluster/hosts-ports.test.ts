@@ -41,7 +41,7 @@ test.before(async () => {
   // A host takes blocks only after it has its reserve.
   for (const { id, host } of stations) {
     const reserve = () => hosts.stage(host).ask('GET', `/v1/natShare/${hosts.ids[host]}`)
-    await waitFor(`the reserve of ${id}'s host`, reserve, (one) => 'blocks' in Object(one))
+    await waitFor(`the reserve of ${id}'s host`, reserve, (share) => 'blocks' in Object(share))
   }
 })
 

@@ -32,7 +32,7 @@ test.serial('a copy stays out, and becomes a new host or replaces the original',
   const token = await startCluster(h1, h2)
   const id = await h1.stage.id()
   await h1.stage.stopAgent('TERM')
-  for (const one of [copy, spare]) one.copyDisk(h1)
+  for (const machine of [copy, spare]) machine.copyDisk(h1)
   await h1.stage.startAgent()
   await copy.stage.startAgent()
   const message = await waitForProblem(copy, 'cluster-copy')
@@ -80,7 +80,7 @@ test.serial('one voter moves to another subnet, and then all hosts move at once'
   const all = makeMachines(t, 3)
   const [h1, h2, h3] = all
   route('192.168.77.253/24', '192.168.78.253/24')
-  for (const one of all) await one.renumber(`${one.address}/24`, '192.168.77.253')
+  for (const machine of all) await machine.renumber(`${machine.address}/24`, '192.168.77.253')
   await startCluster(h1, h2, h3)
   await h3.renumber('192.168.78.3/24', '192.168.78.253')
   const message = await waitForProblem(h3, 'cluster-address-lost')
@@ -95,9 +95,9 @@ test.serial('one voter moves to another subnet, and then all hosts move at once'
   await h1.renumber('192.168.77.11/24', '192.168.77.253')
   await h2.renumber('192.168.77.12/24', '192.168.77.253')
   await h3.renumber('192.168.78.13/24', '192.168.78.253')
-  for (const [at, one] of all.entries()) await one.untilAt(`.1${at + 1}`)
-  for (const one of all)
-    t.regex(await waitForProblem(one, 'cluster-no-quorum'), /cluster address --peer/)
+  for (const [at, machine] of all.entries()) await machine.untilAt(`.1${at + 1}`)
+  for (const machine of all)
+    t.regex(await waitForProblem(machine, 'cluster-no-quorum'), /cluster address --peer/)
   t.regex(
     await outputOf(h1, 'cluster', 'address', '--peer', '192.168.77.2'),
     /no host of this cluster answers/,

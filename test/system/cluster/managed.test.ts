@@ -81,7 +81,7 @@ async function refuses(
 }
 
 const hasBridge = async (engine: Engine, name: string) =>
-  (await engine.objects('bridge').catch(() => [])).some((one) => one.name === name)
+  (await engine.objects('bridge').catch(() => [])).some((bridge) => bridge.name === name)
 
 test.before(async (t) => {
   t.timeout(300_000)
@@ -106,13 +106,13 @@ test.beforeEach((t) => {
 test.afterEach.always(async (t) => {
   if (t.passed || hasFailed) return void t.deepEqual(broken, [])
   hasFailed = true
-  for (const one of engines)
-    t.log(one.log('node'), (await one.run('tail', '-n', '5', `${folder}/etcd.log`)).stdout)
+  for (const engine of engines)
+    t.log(engine.log('node'), (await engine.run('tail', '-n', '5', `${folder}/etcd.log`)).stdout)
 })
 
 test.after.always(async () => {
   sending = undefined
-  for (const one of sockets) one.close()
+  for (const client of sockets) client.close()
   await machines?.close()
 })
 
@@ -206,12 +206,12 @@ test.serial('three hosts join at once, and the cluster gets three voters', async
   }
   const voters = await settle(at('h5'), 3, 5)
   t.regex(await must(at('h5'), 'cluster', 'status'), /5 hosts and 3 voters[\s\S]*keeps its quorum/)
-  for (const [index, one] of engines.entries()) {
-    const hasKey = (await one.run('test', '-e', `${folder}/ca.key`)).code === 0
+  for (const [index, engine] of engines.entries()) {
+    const hasKey = (await engine.run('test', '-e', `${folder}/ca.key`)).code === 0
     t.is(hasKey, voters.includes(`h${index + 1}`))
     const secret = token.slice(-32)
-    t.false(one.log('node').includes(secret))
-    t.is((await one.run('grep', '-rl', secret, '/var/lib/midonet')).stdout, '')
+    t.false(engine.log('node').includes(secret))
+    t.is((await engine.run('grep', '-rl', secret, '/var/lib/midonet')).stdout, '')
   }
   const url = `https://${underlayOf(Number(voters[0]?.slice(1)) - 1)}:7379`
   const read = [
@@ -268,7 +268,7 @@ test.serial('a restore returns the configuration and keeps the newer containers'
   await must(at(voter), 'cluster', 'restore', '--force', file)
   await addContainer(t, voter)
   await settle(at(voter), 3, 5)
-  for (const one of engines) await eventually(t, () => hasBridge(one, 'older'), true)
+  for (const engine of engines) await eventually(t, () => hasBridge(engine, 'older'), true)
   t.false(await hasBridge(at('h5'), 'newer'))
   for (const name of ['h1', 'h3']) await addContainer(t, name)
   t.is((await at('h1').objects('endpoint')).length, addresses.length + 4)
@@ -276,37 +276,37 @@ test.serial('a restore returns the configuration and keeps the newer containers'
 
 test.serial('the cluster starts again after every certificate has expired', async (t) => {
   const voters = await settle(at('h1'), 3, 5)
-  const read = async (one: Engine, name: string) =>
-    (await one.run('cat', `${folder}/${name}`)).stdout
+  const read = async (engine: Engine, name: string) =>
+    (await engine.run('cat', `${folder}/${name}`)).stdout
   const authority = {
     certificate: await read(at(voters[0]), 'ca.crt'),
     key: await read(at(voters[0]), 'ca.key'),
   }
   const { issue } = await import('../../../cluster/x509.js')
-  const ids = await Promise.all(engines.map(async (one) => (await one.status()).host.id))
+  const ids = await Promise.all(engines.map(async (engine) => (await engine.status()).host.id))
   await Promise.all(engines.map(killServices))
-  for (const [index, one] of engines.entries()) {
+  for (const [index, engine] of engines.entries()) {
     const subject = {
       host: ids[index] ?? '',
       addresses: [underlayOf(index)],
-      publicKey: await read(one, 'host.key'),
+      publicKey: await read(engine, 'host.key'),
     }
-    await one.run(
+    await engine.run(
       'sh',
       '-c',
       `printf %s "$0" >${folder}/host.crt`,
       await issue(authority, subject, 0),
     )
   }
-  await Promise.all(engines.map((one) => one.startAgent()))
+  await Promise.all(engines.map((engine) => engine.startAgent()))
   t.deepEqual(await settle(at('h1'), 3, 5), voters)
-  for (const one of engines) {
-    const expires = async () => Date.parse((await clusterOf(one))?.certificateExpires ?? '')
+  for (const engine of engines) {
+    const expires = async () => Date.parse((await clusterOf(engine))?.certificateExpires ?? '')
     await eventually(t, expires, (ms) => ms > Date.now() + 300 * 86_400_000)
   }
   await addContainer(t, 'h5')
-  for (const one of engines)
-    await eventually(t, async () => (await one.status()).problems, [], slowMs)
+  for (const engine of engines)
+    await eventually(t, async () => (await engine.status()).problems, [], slowMs)
 })
 
 test.serial('no connection was lost', async (t) => {

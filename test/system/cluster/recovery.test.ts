@@ -105,7 +105,7 @@ test.serial('recover waits for a voter that answers slowly', async (t) => {
   const all = makeMachines(t, 3)
   const [h1, h2, h3] = all
   await startCluster(h1, h2, h3)
-  await Promise.all(all.map((one) => one.kill()))
+  await Promise.all(all.map((machine) => machine.kill()))
   const { generation, members } = h2.membership.roster
   for (const { id } of members)
     rmSync(`${h2.folder}/etcd-${generation}-${id}`, { recursive: true, force: true })

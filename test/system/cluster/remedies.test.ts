@@ -59,7 +59,7 @@ async function verdict(t: ExecutionContext, host: Machine, ...codes: string[]): 
   t.is(code, Number(codes.length > 0), text)
   const { problemDetails = [] } = (await host.stage.ask('GET', '/status?check=true')) as Status
   t.deepEqual(
-    problemDetails.map((one) => one.code),
+    problemDetails.map((problem) => problem.code),
     codes,
   )
   return text
@@ -172,7 +172,7 @@ test.serial('a host that is down can be removed, and can leave and join again', 
   await verdict(t, h1)
   await h2.stage.startAgent()
   const read = () => type(h2, 'midonet cluster status')
-  const removed = await eventually(t, read, (one) => /was removed/.test(one.text), slowMs)
+  const removed = await eventually(t, read, (verdict) => /was removed/.test(verdict.text), slowMs)
   t.is(removed.code, 1)
   await mustType(h2, remedyIn(removed.text, /midonet cluster leave/))
   t.regex(await mustType(h2, await joinLine()), /checked the tunnels/)
@@ -203,7 +203,7 @@ test.serial(
     await untilThreeVoters()
     t.notRegex(await verdict(t, h1), /joining/)
     t.deepEqual(
-      await Promise.all(['voters', 'voters_working'].map((one) => metric(h1, one))),
+      await Promise.all(['voters', 'voters_working'].map((name) => metric(h1, name))),
       [3, 3],
     )
   },
@@ -212,7 +212,7 @@ test.serial(
 test.serial(
   'an etcd that hangs fails the next command on its host and on the others',
   async (t) => {
-    const follower = (await checkCluster(h1))?.hosts.find((one) => !one.isLeader && !one.isLocal)
+    const follower = (await checkCluster(h1))?.hosts.find((host) => !host.isLeader && !host.isLocal)
     const host = follower?.name === 'h2' ? h2 : h3
     await signalEtcd(host, 'STOP')
     const [here, there] = await Promise.all(
@@ -222,7 +222,7 @@ test.serial(
     t.deepEqual([here?.code, there?.code], [1, 1])
     t.regex(here?.text ?? '', new RegExp(`voter ${follower?.name} `))
     t.regex(there?.text ?? '', /the etcd of this host does not take part/)
-    for (const one of hosts) await verdict(t, one)
+    for (const machine of hosts) await verdict(t, machine)
   },
 )
 

@@ -20,9 +20,9 @@ let token = ''
 test.before(async () => {
   machines = await startMachines(3)
   engines = machines.engines
-  for (const one of engines) {
-    await one.run('ip', 'route', 'replace', 'default', 'via', storeAddress)
-    await one.mustDocker('tag', image, 'busybox')
+  for (const engine of engines) {
+    await engine.run('ip', 'route', 'replace', 'default', 'via', storeAddress)
+    await engine.mustDocker('tag', image, 'busybox')
   }
 })
 

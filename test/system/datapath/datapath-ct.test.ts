@@ -118,7 +118,7 @@ test.serial(`ct treats random packets like the reference table (SEED=${seed})`, 
     const ours = new CtNet(restore())
     const plain = new CtNet(memoryWorld(new MemoryDatapath()))
     for (const { words, packet } of steps) {
-      const [got, expected] = [ours, plain].map((one) => one.through(words, packet))
+      const [got, expected] = [ours, plain].map((network) => network.through(words, packet))
       if (JSON.stringify(got) !== JSON.stringify(expected))
         throw new Error(`${words}: ${JSON.stringify({ got, expected })}`)
       states.add(got?.state)

@@ -327,12 +327,12 @@ test.serial(`connections are tracked as the plain table does (SEED=${seed})`, (t
         const plain = new TrackedNet(memoryWorld(new MemoryDatapath()))
         for (const [index, step] of steps.entries()) {
           if ('mark' in step) {
-            for (const one of [ours, plain]) one.allow(step.mark)
+            for (const network of [ours, plain]) network.allow(step.mark)
             continue
           }
-          const [got, expected] = [ours, plain].map((one) => [
-            one.passes(step.from, step.packet),
-            one.refused(),
+          const [got, expected] = [ours, plain].map((network) => [
+            network.passes(step.from, step.packet),
+            network.refused(),
           ])
           if (got?.join() === expected?.join()) continue
           t.log(`step ${index}, ${step.from}: ${got}, expected ${expected}`)
@@ -430,7 +430,7 @@ test.serial('connections outlive the datapath’s owner, also in a table of anot
     return new TrackedNet(worldOf(current), zone)
   }
   t.true(reopen(2_000).passes('there', udp(ends)))
-  t.is([...current.connections.list()].filter((one) => one.zone === zone).length, 1)
+  t.is([...current.connections.list()].filter((connection) => connection.zone === zone).length, 1)
   for (const limit of [undefined, 4_000, 262_144]) t.true(reopen(limit).passes('back', udp(back)))
   t.is(current.connections.count(), [...current.connections.list()].length)
 })

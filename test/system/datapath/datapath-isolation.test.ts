@@ -26,7 +26,7 @@ const world: World = {
 /** The one datapath, without the flows and connections of the previous topology. */
 function restore(): World {
   for (const { id } of [...datapath.flows()]) datapath.remove(id)
-  for (const one of [...datapath.connections.list()]) datapath.connections.remove(one)
+  for (const connection of [...datapath.connections.list()]) datapath.connections.remove(connection)
   return world
 }
 

@@ -154,7 +154,7 @@ test.serial('IPv6 routes are set, replaced, listed and removed', (t) => {
   const common = { gateway: 'fd99::2', interface: 'mdx0' }
   const route = { ...common, dst: 'fd98::/64', source: 'fd98::1' }
   const fallback = { ...common, dst: '::/0' }
-  for (const one of [{ ...route, source: 'fd99::1' }, route, fallback]) links.setRoute(one)
+  for (const added of [{ ...route, source: 'fd99::1' }, route, fallback]) links.setRoute(added)
   const ours = () =>
     links
       .routes6()

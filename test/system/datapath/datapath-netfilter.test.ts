@@ -34,7 +34,7 @@ const kernel: World = {
 
 const timeouts = [10, 30, 60, 120, 432_000]
 /** Rounding up also covers the 300 s that netfilter allows while data is unacknowledged. */
-const rounded = (seconds: number) => timeouts.find((one) => one >= seconds - 1)
+const rounded = (seconds: number) => timeouts.find((timeout) => timeout >= seconds - 1)
 
 /** Netfilter's states in our terms, with our timeout where it is intended to differ. */
 const states: Record<string, readonly [state: string, seconds?: number]> = {
@@ -138,7 +138,7 @@ const anyForgery = fc.record({
 function isDetachedReset(steps: readonly Step[], at: number): boolean {
   const { way, kind, error } = steps[at] ?? {}
   if (error || (kind !== 'reset' && kind !== 'refusal') || !steps[at - 1]?.error) return false
-  const last = steps.slice(0, at).findLast((one) => !one.error)
+  const last = steps.slice(0, at).findLast((step) => !step.error)
   return last?.way === way && Boolean(last?.size)
 }
 
@@ -154,9 +154,9 @@ test.serial(`TCP has netfilter's verdicts, states and timeouts (SEED=${seed})`, 
       // Netfilter checks no window before it has seen both ends, and no reset after a FIN.
       const firstFin = steps.findIndex(({ kind }) => kind === 'fin')
       const isChecked = (at: number) => at === 0 || (at > 2 && (firstFin < 0 || at <= firstFin))
-      const all = steps.flatMap((one, at): Step[] => [
+      const all = steps.flatMap((step, at): Step[] => [
         ...forged.filter((forgery) => forgery.at === at && isChecked(at)),
-        one,
+        step,
       ])
       for (const [at, { way, kind, size, error }] of all.entries()) {
         const packet = error ? peers.forge(way, kind, error) : peers.send(way, kind, size)

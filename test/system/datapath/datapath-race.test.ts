@@ -37,6 +37,6 @@ test('a FIN is recorded while another processor handles the opposite direction',
   }
   await stop()
 
-  const entries = [...datapath.connections.list()].filter((one) => one.zone === zone)
+  const entries = [...datapath.connections.list()].filter((connection) => connection.zone === zone)
   t.is(entries.filter(({ flags }) => (flags & connectionFlags.finOrigin) !== 0).length, count)
 })

@@ -38,7 +38,7 @@ test.serial('flows follow the peer of a veth without any upcall', async (t) => {
   const redirectsTo = (peer: number) => {
     datapath.wait(0)
     const flows = new FlowStore(maps, () => performance.now())
-    const others = (one: number) => flows.withOtherPeers(() => one).length
+    const others = (peer: number) => flows.withOtherPeers(() => peer).length
     return others(0) === 1 && others(peer) === 0
   }
   t.false(redirectsTo(0x0200_0000_0007))

@@ -108,7 +108,7 @@ for (const [dump, address, route] of [
       `address add ${address} dev a0`,
     ]
     links.after = [`route add ${route} dev a0`]
-    t.true(links[dump]().some((one) => one.interface === 'a0'))
+    t.true(links[dump]().some((entry) => entry.interface === 'a0'))
     t.deepEqual(links[dump](), kernel[dump](), 'a dump that missed a change is not kept')
   })
 
@@ -121,7 +121,8 @@ test.serial('changes by another process arrive as events without a read', async 
   const route = { dst: '10.8.0.0/16', gateway: '10.9.0.2', interface: 'a0' }
   await eventually(
     t,
-    () => events.flatMap((one) => (one.kind === 'link' && !one.link ? [one.before?.name] : [])),
+    () =>
+      events.flatMap((event) => (event.kind === 'link' && !event.link ? [event.before?.name] : [])),
     ['a0', 'a1'],
   )
   const expected: readonly HostEvent[] = [
@@ -130,7 +131,8 @@ test.serial('changes by another process arrive as events without a read', async 
     { kind: 'route', route, isRemoved: true },
     { kind: 'setting', interface: 'a0' },
   ]
-  for (const event of expected) t.true(events.some((one) => isDeepStrictEqual(one, event)))
+  for (const event of expected)
+    t.true(events.some((received) => isDeepStrictEqual(received, event)))
 })
 
 test.serial('the table is read again after lost events, and later events arrive', async (t) => {
@@ -143,7 +145,7 @@ test.serial('the table is read again after lost events, and later events arrive'
   ip('link set a3 mtu 1234')
   await eventually(
     t,
-    () => events.some((one) => one.kind === 'link' && one.link?.mtu === 1234),
+    () => events.some((event) => event.kind === 'link' && event.link?.mtu === 1234),
     true,
   )
 })
@@ -177,7 +179,7 @@ test.serial('a closed monitor takes no events from the next one', async (t) => {
   const { events } = start(t)
   ip('link add b0 type veth peer name b1')
   closed.deliver()
-  await eventually(t, () => events.some((one) => one.kind === 'link'), true)
+  await eventually(t, () => events.some((event) => event.kind === 'link'), true)
 })
 
 test.serial('an nftables transaction is one event with its tables', async (t) => {
@@ -188,7 +190,7 @@ test.serial('an nftables transaction is one event with its tables', async (t) =>
   const nft = (input: string) => execFileSync('nft', ['-f', '-'], { input })
   nft('add table inet one\nadd table ip two\nadd chain ip two input\n')
   nft('add rule ip two input accept\n')
-  await eventually(t, () => events.map((one) => one.kind === 'commit' && [...one.tables]), [
+  await eventually(t, () => events.map((event) => event.kind === 'commit' && [...event.tables]), [
     ['inet one', 'ip two'],
     ['ip two'],
   ])

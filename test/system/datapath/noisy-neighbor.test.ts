@@ -102,7 +102,7 @@ async function lossesTo({ policy, kinds, isFirst }: Noise, world: World): Promis
     () =>
       site.change((plan) => {
         addApplication(plan, 2)
-        for (const one of [plain, other]) plan.container(one)
+        for (const endpoint of [plain, other]) plan.container(endpoint)
       }),
   ]
   for (const start of isFirst ? starts : starts.toReversed()) {
@@ -115,7 +115,7 @@ async function lossesTo({ policy, kinds, isFirst }: Noise, world: World): Promis
     new Talk(site, far('44.1.1.1'), db, 443),
   ]
   const idle = talks()
-  const losses = idle.every((one) => one.opens()) ? [] : ['a connection before the flood']
+  const losses = idle.every((talk) => talk.opens()) ? [] : ['a connection before the flood']
   const seen = new Set<number>()
   let asked = 0
   for (const kind of kinds) {
@@ -131,8 +131,8 @@ async function lossesTo({ policy, kinds, isFirst }: Noise, world: World): Promis
       if (received.length < 2) losses.push(`a first packet during the flood of ${kind}`)
       forwarder.tick()
     }
-    if (!idle.every((one) => one.continues())) losses.push(`an idle connection to ${kind}`)
-    if (!talks().every((one) => one.opens())) losses.push(`a new connection to ${kind}`)
+    if (!idle.every((talk) => talk.continues())) losses.push(`an idle connection to ${kind}`)
+    if (!talks().every((talk) => talk.opens())) losses.push(`a new connection to ${kind}`)
     while (forwarder.traffic.step(true));
     for (const { route } of forwarder.traffic.take(true))
       if (route?.from === plain.id) seen.add(route.sent.dstPort ?? 0)
@@ -149,7 +149,7 @@ const reported: string[] = []
 test(`an application loses nothing to a noisy container (SEED=${seed})`, async (t) => {
   t.timeout(1_800_000)
   const kinds = Object.keys(floods) as Noise['kinds']
-  const egress = subnets.map((one, at) => `${one}:${400 + (at % 100)}`)
+  const egress = subnets.map((subnet, at) => `${subnet}:${400 + (at % 100)}`)
   const worst = [false, true].flatMap((hasSoftLimits): Noise[] => [
     { policy: { ingress: egress, egress }, kinds, isFirst: true, hasSoftLimits },
     { policy: { ingress: undefined, egress: ['any'] }, kinds, isFirst: false, hasSoftLimits },
@@ -161,7 +161,7 @@ test(`an application loses nothing to a noisy container (SEED=${seed})`, async (
       if (losses.length > 0)
         throw new Error(`the application lost ${[...new Set(losses)].join(', ')}`)
     }),
-    { numRuns: 200, examples: worst.map((one) => [one]), endOnFailure: true },
+    { numRuns: 200, examples: worst.map((options) => [options]), endOnFailure: true },
   )
   for (const code of ['flows-unprepared', 'flow-limit', 'sensor-limit', 'port-connection-limit'])
     t.true(reported.includes(code), `no flood has caused ${code}`)

@@ -37,7 +37,7 @@ async function restartDocker(engine: Engine): Promise<void> {
 /** Returns what the host has of the forwarder. */
 async function traces(engine: Engine): Promise<readonly string[]> {
   const text = await shell(engine, 'ip link; nft list ruleset; ls /run/midonet')
-  return [dnsForwarderLink, 'dns_forward', 'dns-forwarder'].filter((one) => text.includes(one))
+  return [dnsForwarderLink, 'dns_forward', 'dns-forwarder'].filter((word) => text.includes(word))
 }
 
 test.serial('the forwarder comes with the setting, and goes after its last user', async (t) => {

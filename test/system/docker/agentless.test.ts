@@ -90,7 +90,7 @@ test.before(async (t) => {
   await host.serve(8000)
   const [plain, member, database] = containers as [Container, Container, Container]
   const networks = await engine.objects('network')
-  const router = networks.find((one) => JSON.stringify(one).includes('10.1.0.0/24'))?.router
+  const router = networks.find((network) => JSON.stringify(network).includes('10.1.0.0/24'))?.router
   const balanced = { loadBalancer: 'balancer', pool: 'pool', persistence: 'none', adminUp: true }
   await engine.put(
     ['loadBalancer', { id: 'balancer', router, adminUp: true } as never],
@@ -126,7 +126,12 @@ test.before(async (t) => {
 })
 
 test.after.always(async () => {
-  for (const sockets of [outside, host, internal?.sockets, ...containers.map((one) => one.sockets)])
+  for (const sockets of [
+    outside,
+    host,
+    internal?.sockets,
+    ...containers.map((container) => container.sockets),
+  ])
     sockets?.close()
   await engine?.close()
 })
@@ -215,7 +220,9 @@ test.serial('published ports work from the outside and from the host', async (t)
 test.serial('containers reach each other over IPv6', async (t) => {
   for (const server of containers.filter(({ group }) => group === undefined).slice(0, 4)) {
     const address = await engine.address6(server.name, `n${server.network}`)
-    for (const client of containers.filter((one) => one !== server && allows(one, server, 0)))
+    for (const client of containers.filter(
+      (container) => container !== server && allows(container, server, 0),
+    ))
       t.true(await engine.reaches(client.name, address), `${client.name} to ${server.name}`)
   }
 })

@@ -107,10 +107,14 @@ function probesOf({ containers, balancer }: Setup, source: Source, random: Rando
       servers: [other.name],
     }))
     const address =
-      other.addresses.findLast((one) => one.includes(':')) ?? random.pick(other.addresses) ?? ''
+      other.addresses.findLast((address) => address.includes(':')) ??
+      random.pick(other.addresses) ??
+      ''
     const hasFamily =
       !address.includes(':') ||
-      containers.some((one) => one === source && one.addresses.some((own) => own.includes(':')))
+      containers.some(
+        (container) => container === source && container.addresses.some((own) => own.includes(':')),
+      )
     const byAddress =
       hasFamily && source.isOurs
         ? [{ source, to: address, protocol: 'tcp', port: ports.tcp[0] }]
@@ -201,9 +205,9 @@ async function runNames(source: Container) {
   const work = Object.entries(records).map(async ([name, [address]]) => {
     const trace = (to: string) =>
       Promise.all(
-        engines.flatMap((one) =>
+        engines.flatMap((engine) =>
           ports.tcp.map(async (port) => {
-            const path = await one.post('/path', { from: source.name, to: `${to}:${port}` })
+            const path = await engine.post('/path', { from: source.name, to: `${to}:${port}` })
             return { port, path: path as unknown as PathResponse }
           }),
         ),
@@ -217,7 +221,7 @@ async function runNames(source: Container) {
       const outcome = isResolved ? await run(probe) : undefined
       if (outcome !== undefined) outcomes.push(outcome)
       const isReached = outcome?.replies[0] !== undefined
-      for (const { path } of [...before, ...after].filter((one) => one.port === port))
+      for (const { path } of [...before, ...after].filter((probe) => probe.port === port))
         if (path.result === (isReached ? 'unreachable' : 'reachable'))
           errors.push(`trace is wrong for ${name}, reached: ${isReached}; ${path.text}`)
     }
@@ -227,8 +231,8 @@ async function runNames(source: Container) {
       errors.push(`trace is wrong for the lookup of ${name}, resolved: ${isResolved}; ${text}`)
   })
   await Promise.all(work)
-  for (const one of engines) {
-    const path = await one.post('/path', { from: source.name, to: `${dnsProxyAddress}:53/udp` })
+  for (const engine of engines) {
+    const path = await engine.post('/path', { from: source.name, to: `${dnsProxyAddress}:53/udp` })
     if (path?.result === 'unreachable') errors.push(`trace is wrong for the proxy; ${path.text}`)
   }
   return { outcomes, errors }
@@ -405,7 +409,7 @@ function flowErrors(
       line.src !== '' &&
       !['arp', 'dns'].includes(line.protocol) &&
       !isMisroutedEchoReply(line) &&
-      !outcomes.some((one) => isOf(one, line)) &&
+      !outcomes.some((outcome) => isOf(outcome, line)) &&
       !(line.verdict !== 'passed' && isToMember(line)),
   )
   return [
@@ -468,13 +472,14 @@ async function runAll(probes: readonly Probe[]): Promise<Outcome[]> {
 
 /** Waits until both hosts know all containers and the balancer. */
 async function converge({ containers }: Setup): Promise<void> {
-  for (const one of engines) {
+  for (const engine of engines) {
     const missing = async () => {
-      const known = new Set((await one.objects('dockerName')).flatMap(({ names }) => names))
+      const known = new Set((await engine.objects('dockerName')).flatMap(({ names }) => names))
       return containers.flatMap(({ name, isOurs }) => (isOurs && !known.has(name) ? [name] : []))
     }
     await waitFor('the names of all containers', missing, [])
-    const published = async () => (await one.run('nft', 'list', 'table', 'inet', 'midonet')).stdout
+    const published = async () =>
+      (await engine.run('nft', 'list', 'table', 'inet', 'midonet')).stdout
     await waitFor('the published VIPs', published, /udp dport 9000 counter/)
   }
 }
@@ -508,20 +513,20 @@ async function compare(
       setup.balancer?.address ?? '',
     ]
     const others: Source[] = []
-    for (const [host, one] of engines.entries()) {
+    for (const [host, engine] of engines.entries()) {
       const open = (path: string, name: string, addresses: string[]) =>
         Responder.open(path, name, addresses)
       others.push({
         name: 'host',
         host,
         isOurs: false,
-        sockets: await open(`/proc/${one.pid}/ns/net`, 'host', []),
+        sockets: await open(`/proc/${engine.pid}/ns/net`, 'host', []),
       })
       others.push({
         name: 'outside',
         host,
         isOurs: false,
-        sockets: await open(await one.namespaceOf('outside'), 'outside', everyAddress),
+        sockets: await open(await engine.namespaceOf('outside'), 'outside', everyAddress),
       })
     }
     const since = new Date().toISOString()
@@ -529,18 +534,18 @@ async function compare(
       [...others, ...setup.containers].flatMap((source) => probesOf(setup, source, random)),
     )
     const errors: string[] = []
-    for (const one of setup.containers.filter(({ usesDnsProxy }) => usesDnsProxy)) {
-      const named = await runNames(one)
+    for (const container of setup.containers.filter(({ usesDnsProxy }) => usesDnsProxy)) {
+      const named = await runNames(container)
       outcomes.push(...named.outcomes)
       errors.push(...named.errors)
     }
-    for (const [host, one] of engines.entries()) {
+    for (const [host, engine] of engines.entries()) {
       const local = outcomes.filter(({ source }) => source.host === host)
       const read = async () => {
-        const { stdout } = await one.midonet('flows', '--json', '--since', since)
+        const { stdout } = await engine.midonet('flows', '--json', '--since', since)
         const { flows, isCut } = JSON.parse(stdout)
         const found = flowErrors(setup, local, flows)
-        const log = () => `flows of m${host} says that it is incomplete\n${one.log('node')}`
+        const log = () => `flows of m${host} says that it is incomplete\n${engine.log('node')}`
         return isCut && found.length > 0 ? [log(), ...found] : found
       }
       // Denials are reported once a second.
@@ -561,7 +566,7 @@ async function compare(
         `round ${round}`,
         setup.log.join('\n'),
         errors.slice(0, 20).join('\n\n'),
-        ...engines.map((one) => one.log('node')),
+        ...engines.map((engine) => engine.log('node')),
       )
   }
   t.log(`seed ${seed}: ${pairs.size} pairs`, Object.fromEntries(counts))

@@ -20,12 +20,12 @@ function engine(index: number): Engine {
 test.before(async () => {
   cluster = await DockerCluster.open(2)
   engines = cluster.engines
-  for (const one of engines) {
-    await network(one, 'shop', '10.7.0.0/24')
-    await network(one, 'back', '10.8.0.0/24')
+  for (const engine of engines) {
+    await network(engine, 'shop', '10.7.0.0/24')
+    await network(engine, 'back', '10.8.0.0/24')
   }
-  for (const [index, one] of engines.entries())
-    for (const on of ['shop', 'back']) await one.sleeper(`${on}${index}`, on)
+  for (const [index, engine] of engines.entries())
+    for (const on of ['shop', 'back']) await engine.sleeper(`${on}${index}`, on)
   await engine(1).sleeper('db1', 'shop', '--network-alias', 'db')
   await converge()
 })
@@ -42,9 +42,9 @@ function network(on: Engine, name: string, subnet: string, ...more: string[]): P
 
 /** Waits until each host has the other's containers, which it learns through etcd. */
 async function converge(): Promise<void> {
-  for (const [index, one] of engines.entries()) {
+  for (const [index, engine] of engines.entries()) {
     const other = await addressOn(1 - index, 'back')
-    await waitFor('the other host', () => one.reaches(`back${index}`, other, 1), true)
+    await waitFor('the other host', () => engine.reaches(`back${index}`, other, 1), true)
   }
 }
 
@@ -203,8 +203,8 @@ test.serial('other query types and longer names still go to the external DNS ser
 test.serial(
   'DNS resolves both families, and the server stops with the last remote name',
   async (t) => {
-    for (const [index, one] of engines.entries()) {
-      await network(one, 'dual', '10.9.0.0/24', '--ipv6', '--subnet', 'fd00:9::/64')
+    for (const [index, engine] of engines.entries()) {
+      await network(engine, 'dual', '10.9.0.0/24', '--ipv6', '--subnet', 'fd00:9::/64')
       await guest(t, index, `dual${index}`, 'dual', '--ip6', `fd00:9::1${index}`)
     }
     await eventually(t, () => lookUp('dual0', 'dual1', 'aaaa'), 'fd00:9::11')
@@ -256,15 +256,15 @@ test.serial(
     const address = await guest(t, 0, 'quiet', 'shop')
     const others = [await guest(t, 1, 'beside', 'shop'), await guest(t, 1, 'routed', 'back')]
     const ends = [others[1], address]
-    for (const [index, one] of engines.entries()) {
+    for (const [index, engine] of engines.entries()) {
       const last = new RegExp(`src=${ends[1 - index]},dst=${ends[index]},`)
-      await waitFor('the flow to the other host', () => one.dpctl('dump-flows'), last)
+      await waitFor('the flow to the other host', () => engine.dpctl('dump-flows'), last)
     }
-    for (const one of engines) await one.stopAgent('KILL')
+    for (const engine of engines) await engine.stopAgent('KILL')
     try {
       for (const other of others) t.true(await engine(0).reaches('quiet', other), other)
     } finally {
-      for (const one of engines) await one.startAgent()
+      for (const engine of engines) await engine.startAgent()
     }
   },
 )
@@ -332,14 +332,17 @@ async function commitsOfContainer(t: ExecutionContext, on: string): Promise<read
   t.true(await engine(0).reaches(`counted-${on}`, address.replace(/\d+$/, '1')))
   const read = () =>
     commits
-      .map((commit) => ({ ...commit, objects: commit.objects.filter((one) => !byTimer.test(one)) }))
+      .map((commit) => ({
+        ...commit,
+        objects: commit.objects.filter((object) => !byTimer.test(object)),
+      }))
       .filter(({ objects }) => objects.length > 0)
       .map(describeCommit)
   const isStarted = (all: readonly string[]) =>
     [' dockerName', ' portActive'].every((kind) => all.join().includes(kind))
   await eventually(t, read, isStarted)
   await engine(0).mustDocker('rm', '-f', `counted-${on}`)
-  return eventually(t, read, (all) => all.some((one) => one.includes('-endpoint')))
+  return eventually(t, read, (all) => all.some((commit) => commit.includes('-endpoint')))
 }
 
 /**
@@ -360,7 +363,7 @@ test.serial("a container takes three serialized commits, or two with Docker's IP
   const created = 'binding endpoint port'
   const deleted = '-binding -dockerName -endpoint -port -portActive'
   // The pool changes only if the address is used for the first time.
-  const commits = (await commitsOfContainer(t, 'shop')).map((one) => one.replace(' pool', ''))
+  const commits = (await commitsOfContainer(t, 'shop')).map((commit) => commit.replace(' pool', ''))
   t.deepEqual(summarize(commits), {
     serialized: ['address', created, `-address ${deleted}`],
     independent,
@@ -381,7 +384,7 @@ test.serial('hosts are listed', async (t) => {
 })
 
 test.serial('removing a network on one engine does not affect the other', async (t) => {
-  for (const one of engines) await network(one, 'both', '10.10.0.0/24')
+  for (const engine of engines) await network(engine, 'both', '10.10.0.0/24')
   await guest(t, 0, 'stays', 'both')
   await guest(t, 1, 'leaves', 'both')
   await engine(1).mustDocker('rm', '-f', 'leaves')

@@ -13,10 +13,10 @@ test.before(async () => {
   engines = cluster.engines
   const options =
     '--ipam-driver midonet --subnet 10.7.0.0/24 -o org.midonet.bridge=shop -o org.midonet.router=site'
-  for (const [index, one] of engines.entries()) {
-    await one.mustDocker('network', 'create', '-d', 'midonet', ...options.split(' '), 'shop')
-    await one.sleeper('app', 'shop', '--ip', `10.7.0.${10 + index}`)
-    if (index === 0) near = one
+  for (const [index, engine] of engines.entries()) {
+    await engine.mustDocker('network', 'create', '-d', 'midonet', ...options.split(' '), 'shop')
+    await engine.sleeper('app', 'shop', '--ip', `10.7.0.${10 + index}`)
+    if (index === 0) near = engine
   }
 })
 

@@ -27,7 +27,10 @@ const inside = (container: string, script: string) => async () =>
   sh(`nsenter -n -t ${await engine.pidOf(container)} sh -ec '${script}'`)
 
 async function cli(...commands: readonly string[]): Promise<void> {
-  const { code, stderr } = await engine.midonet('cli', ...commands.flatMap((one) => ['-e', one]))
+  const { code, stderr } = await engine.midonet(
+    'cli',
+    ...commands.flatMap((command) => ['-e', command]),
+  )
   if (code !== 0) throw new TypeError(stderr)
 }
 
@@ -418,7 +421,7 @@ test.serial(
         t.true(stdout.includes(escaped), `${command}: ${stdout}${stderr}`)
     }
     const { networks }: Status = JSON.parse((await engine.midonet('status', '--json')).stdout)
-    t.true(networks.some((one) => one.name === name))
+    t.true(networks.some((network) => network.name === name))
   },
 )
 
@@ -441,7 +444,7 @@ test.serial(
     await engine.put(
       ['loadBalancer', balancer],
       ['balancerPool', pool],
-      ...vips.map((one) => ['vip', one] as const),
+      ...vips.map((vip) => ['vip', vip] as const),
     )
     t.teardown(() => cli('delete load-balancer many'))
     for (const command of [

@@ -47,7 +47,8 @@ scenario('a labelled container is not reachable before its group applies', async
     console.log('probing')`,
   )
   await engine.sleeper('labelled', 'red', '--ip', '10.1.0.20', '--label', label)
-  const isApplied = async () => (await engine.objects('endpoint')).some((one) => one.groupsLabel)
+  const isApplied = async () =>
+    (await engine.objects('endpoint')).some((endpoint) => endpoint.groupsLabel)
   await eventually(t, isApplied, true)
   await engine.sleeper('plain', 'red', '--ip', '10.1.0.21')
   t.true(await engine.reaches('plain', '10.1.0.10'), 'egress does not wait for the labels')
@@ -76,7 +77,10 @@ scenario('an image cannot put its container into a group', async (t) => {
 scenario('a member uses a virtual address only with the option that allows it', async (t) => {
   const options = ['security-groups=closed', 'allowed-addresses=10.1.0.50']
   const attach = (count: number) =>
-    ['name=red', ...options.slice(0, count).map((one) => `driver-opt=org.midonet.${one}`)].join()
+    [
+      'name=red',
+      ...options.slice(0, count).map((option) => `driver-opt=org.midonet.${option}`),
+    ].join()
   await engine.sleeper('strict', attach(1))
   await engine.sleeper('allowed', attach(2))
   const ping = async (from: string, waitS: number) => {

@@ -26,7 +26,8 @@ test.serial('a labelled container is never reached while Docker starts', async (
   )
   await engine.startDocker()
   await eventually(t, () => answers().includes('8081'), true)
-  const isApplied = async () => (await engine.objects('endpoint')).some((one) => one.groupsLabel)
+  const isApplied = async () =>
+    (await engine.objects('endpoint')).some((endpoint) => endpoint.groupsLabel)
   await eventually(t, isApplied, true)
   t.false(answers().includes('8080'))
 })

@@ -22,7 +22,8 @@ for (const ipam of ['default', 'midonet'])
     async (t) => {
       await network('dk', '--ipam-driver', ipam, '--subnet', '10.4.0.0/24')
       await Promise.all([engine.sleeper('m1', 'dk'), engine.sleeper('m2', 'dk')])
-      const named = async () => (await engine.status()).endpoints.map((one) => one.container).sort()
+      const named = async () =>
+        (await engine.status()).endpoints.map((endpoint) => endpoint.container).sort()
       await eventually(t, named, ['m1', 'm2'])
       await cli(
         'mirror create port m1 point in to-port m2',

@@ -10,7 +10,9 @@ import { eventually } from '../../wait.ts'
 
 /** Routes to these subnets leave only 169.254.170.0/27 for an uplink. */
 const otherSubnets = [
-  ...Array.from({ length: 16 }, (_, at) => `${at * 16}.0/20`).filter((one) => one !== '160.0/20'),
+  ...Array.from({ length: 16 }, (_, at) => `${at * 16}.0/20`).filter(
+    (subnet) => subnet !== '160.0/20',
+  ),
   ...['160.0/21', '168.0/23', '170.32/27', '170.64/26', '170.128/25', '171.0/24', '172.0/22'],
 ].map((rest) => `169.254.${rest}`)
 
@@ -18,7 +20,9 @@ for (const release of ['472bb45', 'ff1e547d'] as const)
   test.serial(`an uplink of ${release} moves to another subnet without loss`, async (t) => {
     const engine = await useBareEngine(t)
     const changeRoutes = async (verb: string) => {
-      const commands = otherSubnets.map((one) => `ip route ${verb} ${one} via ${outsideAddress}`)
+      const commands = otherSubnets.map(
+        (subnet) => `ip route ${verb} ${subnet} via ${outsideAddress}`,
+      )
       t.like(await engine.run('sh', '-ec', commands.join('; ')), { code: 0 })
     }
     const hidesService = async () =>

@@ -28,7 +28,7 @@ test.afterEach.always('show the logs of the agents', (t) => cluster?.logFailure(
 /** Creates a network on a router of the same name. */
 function network(index: number, name: string, subnet: string, ...options: string[]) {
   const all = [`org.midonet.router=${name}`, `org.midonet.bridge=${name}`, ...options]
-  const flags = ['-d', 'midonet', '--subnet', subnet, ...all.flatMap((one) => ['-o', one])]
+  const flags = ['-d', 'midonet', '--subnet', subnet, ...all.flatMap((option) => ['-o', option])]
   const ipam = name.startsWith('shared') ? ['--ipam-driver', 'midonet'] : []
   return engine(index).mustDocker('network', 'create', ...flags, ...ipam, name)
 }
@@ -143,9 +143,13 @@ async function assertNewNetworkWorks(t: ExecutionContext, index: number): Promis
 test.serial('four uplinks on two hosts work with two link subnets', async (t) => {
   await upgradedCluster()
   // The existing uplinks would move into the free subnets.
-  for (const [index, one] of engines.entries()) {
-    await one.mustDocker('rm', '-f', ...(await one.mustDocker('ps', '-aq')).trim().split('\n'))
-    await one.mustDocker('network', 'prune', '-f')
+  for (const [index, engine] of engines.entries()) {
+    await engine.mustDocker(
+      'rm',
+      '-f',
+      ...(await engine.mustDocker('ps', '-aq')).trim().split('\n'),
+    )
+    await engine.mustDocker('network', 'prune', '-f')
     await eventually(t, () => uplinksOn(index), [])
   }
   // These routes leave only 169.254.16.0/29 free.

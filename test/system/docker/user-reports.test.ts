@@ -19,9 +19,9 @@ function engine(index: number): Engine {
 test.before(async () => {
   cluster = await DockerCluster.open(2, { mtu: underlayMtu })
   engines = cluster.engines
-  for (const one of engines) {
-    await network(one, 'shop', '10.7.0.0/24')
-    await network(one, 'back', '10.8.0.0/24')
+  for (const engine of engines) {
+    await network(engine, 'shop', '10.7.0.0/24')
+    await network(engine, 'back', '10.8.0.0/24')
   }
   await engine(0).sleeper('shop0', 'shop')
   await engine(1).sleeper('shop1', 'shop')
@@ -94,8 +94,8 @@ test.serial(
   },
 )
 
-const isOf = (subnet: string) => (one: Record<string, unknown>) =>
-  JSON.stringify(one).includes(subnet)
+const isOf = (subnet: string) => (object: Record<string, unknown>) =>
+  JSON.stringify(object).includes(subnet)
 
 test.serial(
   'duplicate address: none over two hosts, while daemons and agents are killed',
@@ -114,12 +114,12 @@ test.serial(
     // Check the containers' actual addresses in addition to the store.
     const format = '{{.State.Pid}} {{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}'
     const given: string[] = []
-    for (const one of engines) {
-      const names = (await one.mustDocker('ps', '-aq', '-f', 'name=many')).split('\n')
-      for (const line of (await one.mustDocker('inspect', '-f', format, ...names)).split('\n')) {
+    for (const engine of engines) {
+      const names = (await engine.mustDocker('ps', '-aq', '-f', 'name=many')).split('\n')
+      for (const line of (await engine.mustDocker('inspect', '-f', format, ...names)).split('\n')) {
         const [pid = '0', address = ''] = line.split(' ')
         if (pid === '0') continue
-        const { stdout } = await one.run('nsenter', '-t', pid, '-n', 'ip', '-4', '-o', 'address')
+        const { stdout } = await engine.run('nsenter', '-t', pid, '-n', 'ip', '-4', '-o', 'address')
         t.true(stdout.includes(` ${address}/24 `), `${address}: ${stdout}`)
         given.push(address)
       }
@@ -129,9 +129,9 @@ test.serial(
     const endpoints = await engine(0).objects('endpoint')
     const held = endpoints.flatMap(({ address }) => (address === undefined ? [] : [address]))
     t.is(new Set(held).size, held.length)
-    for (const one of engines) {
-      const names = (await one.mustDocker('ps', '-aq', '-f', 'name=many')).split('\n')
-      await one.mustDocker('rm', '-f', ...names)
+    for (const engine of engines) {
+      const names = (await engine.mustDocker('ps', '-aq', '-f', 'name=many')).split('\n')
+      await engine.mustDocker('rm', '-f', ...names)
     }
   },
 )
@@ -187,8 +187,8 @@ test.serial(
     await eventually(t, () => inside(1, 'shop8', 'netstat -ltn'), /:80 /)
     t.is((await pull(0, 'shop0', near)).trim(), '2000000')
     // From a network with a larger MTU, the router must send ICMP errors to the senders.
-    for (const one of engines)
-      await network(one, 'jumbo', '10.12.0.0/24', '-o', 'com.docker.network.driver.mtu=1500')
+    for (const engine of engines)
+      await network(engine, 'jumbo', '10.12.0.0/24', '-o', 'com.docker.network.driver.mtu=1500')
     await engine(0).mustDocker(
       ...['run', '-d', '--name', 'jumbo0', '--network', 'jumbo', image, 'sh', '-c', script],
     )

@@ -217,7 +217,7 @@ test.serial('an agent starts from its replica, rejects writes, and catches up', 
   t.is(received.length, 1)
   await store.close()
 
-  for (const name of readdirSync(dir).filter((one) => /\.(log|ldb)$/.test(one)))
+  for (const name of readdirSync(dir).filter((file) => /\.(log|ldb)$/.test(file)))
     writeFileSync(join(dir, name), 'damaged on purpose')
   const rebuilt = await open()
   t.teardown(() => rebuilt.close())

@@ -101,7 +101,10 @@ function checkAll<S, I, O>(t: ExecutionContext, model: Model<S, I, O>, recorder:
   for (const [key, history] of recorder.histories()) {
     const verdict = checkHistory(model, history)
     const order = verdict.kind === 'not' ? verdict.order.slice(-3) : []
-    const rest = verdict.kind === 'not' ? history.filter((one) => !verdict.order.includes(one)) : []
+    const rest =
+      verdict.kind === 'not'
+        ? history.filter((operation) => !verdict.order.includes(operation))
+        : []
     const explained = JSON.stringify({ order, rest: rest.slice(0, 5) })
     t.is(
       verdict.kind,

@@ -37,7 +37,7 @@ const addresses = (count: number) =>
   Array.from({ length: count }, (_, at) => `10.${at >> 16}.${(at >> 8) & 255}.${at & 255}`)
 
 const codesOf = (done: readonly PromiseSettledResult<unknown>[]) =>
-  done.map((one) => (one.status === 'rejected' ? String(Object(one.reason).code) : 'done'))
+  done.map((result) => (result.status === 'rejected' ? String(Object(result.reason).code) : 'done'))
 
 test.serial('concurrent transactions are not rejected for their combined size', async (t) => {
   const { store } = await begin(t)

@@ -31,7 +31,7 @@ test('a full database accepts writes again, and a sparse one shrinks', async (t)
   await eventually(
     t,
     () => admins.statusAt('127.0.0.1'),
-    (one) => one?.leader !== undefined,
+    (status) => status?.leader !== undefined,
   )
   const admin = admins.at('127.0.0.1')
   const write = () => admin.client.txn([], [{ put: 'key', value: 'x'.repeat(200_000) }])

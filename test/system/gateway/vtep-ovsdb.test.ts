@@ -172,7 +172,7 @@ test.serial(
     const monitoring = new Set<Socket>()
     const relay = createServer((client) => {
       const server = connect(port, '127.0.0.1')
-      for (const one of [client, server]) one.on('error', () => {})
+      for (const socket of [client, server]) socket.on('error', () => {})
       server.pipe(client).on('close', () => server.destroy())
       client.on('data', (chunk) => {
         if (chunk.includes('"monitor"')) monitoring.add(client)
@@ -293,7 +293,9 @@ test.serial('two switches in one database share their logical switches', async (
   await reports(t, first, /^$/)
   t.is(
     new Set(
-      store.list('vtepPort').flatMap((one) => (one.bridge === 'red' ? [one.tunnel?.proxy] : [])),
+      store
+        .list('vtepPort')
+        .flatMap((vtepPort) => (vtepPort.bridge === 'red' ? [vtepPort.tunnel?.proxy] : [])),
     ).size,
     1,
   )

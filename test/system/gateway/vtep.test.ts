@@ -63,7 +63,7 @@ function configure(server: 'a1' | 'a2' | 'b1'): Promise<string> {
 }
 
 test.after.always(async () => {
-  await Promise.all([a, b].map((one) => one?.close()))
+  await Promise.all([a, b].map((server) => server?.close()))
   await cluster?.close()
 })
 
@@ -78,7 +78,7 @@ async function sh(name: string, script: string): Promise<string> {
 async function cli(t: ExecutionContext, ...commands: readonly string[]): Promise<string> {
   const { code, stdout, stderr } = await engines[0].midonet(
     'cli',
-    ...commands.flatMap((one) => ['-e', one]),
+    ...commands.flatMap((command) => ['-e', command]),
   )
   t.is(code, 0, stderr)
   return stdout
@@ -292,7 +292,7 @@ if (isLong)
         const tunnels = (await engines[0].objects('vtepPort')).map(({ tunnel }) => Object(tunnel))
         return tunnels.find(({ address }) => address === underlayOf(10))?.proxy
       }
-      const id = await eventually(t, proxy, (one) => one !== undefined)
+      const id = await eventually(t, proxy, (found) => found !== undefined)
       const lost = Object((await engines[0].status()).host).id === id ? engines[0] : engines[1]
       await lost.stopAgent('KILL')
       t.teardown(() => lost.startAgent())
@@ -305,7 +305,8 @@ test.serial('deleting switches removes all of their state', async (t) => {
   await cli(t, 'delete vtep a', 'vtep b delete binding physical-port swp1 vlan 0')
   isBound = false
   t.teardown(() => engines[0].midonet('cli', '-e', 'delete vtep b'))
-  for (const one of [a, b]) await eventually(t, () => one.sh('vtep-ctl list-ls'), '', timeoutMs)
+  for (const server of [a, b])
+    await eventually(t, () => server.sh('vtep-ctl list-ls'), '', timeoutMs)
   await eventually(t, () => ping('a1', onBridge.shop0), /100% packet loss/)
   for (const kind of ['vtepPort', 'learnedMac'])
     await eventually(t, () => engines[0].objects(kind), [])

@@ -45,8 +45,12 @@ ip link set ${link} up; ip route replace ${underlayOf(1 - at)} dev ${link} src $
     for (const name of ['1', '2'])
       await eventually(t, () => hosts.in(name, `ip link show ${link}`), /LOWER_UP/)
     const offloads = await onHost(`ethtool -k ${card}`)
-    for (const one of ['tx-checksumming', 'tcp-segmentation-offload', 'generic-receive-offload'])
-      t.regex(offloads, new RegExp(`^${one}: on`, 'm'))
+    for (const offload of [
+      'tx-checksumming',
+      'tcp-segmentation-offload',
+      'generic-receive-offload',
+    ])
+      t.regex(offloads, new RegExp(`^${offload}: on`, 'm'))
     for (const address of [addressOf(b), address6Of(b)])
       for (const bytes of [56, 1_400, 8_000])
         t.regex(

@@ -21,7 +21,7 @@ const run = (script: string) =>
   )
 
 test.before(async () => {
-  engine = await Engine.start([], {}, (one) => limitMemory(one, 2 ** 30))
+  engine = await Engine.start([], {}, (engine) => limitMemory(engine, 2 ** 30))
   await run(`mkdir /run/bin
 printf '#!/bin/sh\\nexec ${process.execPath} ${join(bundled, 'cli.js')} "$@"\\n' >/run/bin/midonet
 chmod 755 /run/bin/midonet

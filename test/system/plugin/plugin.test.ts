@@ -205,7 +205,7 @@ if (isLong) {
     const route = { client: 'client', address, server: 'plain2', serverPort: 7100 }
     const connection = await openConnection(engine, route)
     const tracked = await trackedTo(engine, 7100)
-    const owners = tracked.map((one) => /established,,kept=(\w+,\w+)=/.exec(one)?.[1])
+    const owners = tracked.map((line) => /established,,kept=(\w+,\w+)=/.exec(line)?.[1])
     t.deepEqual(owners.sort(), ['datapath,port', 'datapath,router', 'datapath,router'])
 
     const pings = await startPings(engine, 'plain1', member)

@@ -20,7 +20,7 @@ let url: URL
 
 test.before(async (t) => {
   t.timeout(300_000)
-  engine = await Engine.start([], {}, (one) => setResolvers(one, '127.0.0.53'))
+  engine = await Engine.start([], {}, (engine) => setResolvers(engine, '127.0.0.53'))
   await upstream.listen('127.0.0.53', 53, hostNamespaceOf(engine))
   await engine.outside('ip', 'address', 'add', '44.1.0.1/32', 'dev', 'lo')
   await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.1.0.0/24', 'shop')

@@ -24,7 +24,7 @@ let engine: Engine
 
 test.before(async () => {
   const settings = { MIDONET_FLOW_LOG: '/run/flows.log' }
-  engine = await Engine.start([], settings, (one) => setResolvers(one, '127.0.0.53'))
+  engine = await Engine.start([], settings, (engine) => setResolvers(engine, '127.0.0.53'))
   await upstream.listen('127.0.0.53', 53, hostNamespaceOf(engine))
   await engine.outside('ip', 'address', 'add', '44.1.0.0/16', 'dev', 'lo')
   await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.1.0.0/24', 'shop')
@@ -39,7 +39,7 @@ test.before(async () => {
 })
 
 test.after.always(async () => {
-  for (const one of [...servers, upstream]) one.close()
+  for (const closable of [...servers, upstream]) closable.close()
   await engine?.close()
 })
 
@@ -137,7 +137,9 @@ test.serial('flows, the flow log and the metrics have DNS names and entries', as
 
   const log = (await engine.run('cat', '/run/flows.log')).stdout.trim().split('\n')
   t.like(
-    log.map((line) => JSON.parse(line)).find((one) => one.from === app && one.protocol === 'dns'),
+    log
+      .map((line) => JSON.parse(line))
+      .find((flow) => flow.from === app && flow.protocol === 'dns'),
     { verdict: 'refused', causeCode: 'policy', dnsNames: ['secret.example.com'], dst: '' },
   )
   const series = (await engine.metrics()).match(/^midonet_\w*refused\S+/gm)?.sort()

@@ -44,12 +44,14 @@ const opened: Sockets[] = []
 let engine: Engine
 
 test.after.always(async () => {
-  for (const one of [...opened, upstream]) one.close()
+  for (const closable of [...opened, upstream]) closable.close()
   await engine?.close()
 })
 
 const start = fixture(async () => {
-  engine = await Engine.start([], { NODE_OPTIONS: killer }, (one) => setResolvers(one, loopback))
+  engine = await Engine.start([], { NODE_OPTIONS: killer }, (engine) =>
+    setResolvers(engine, loopback),
+  )
   await engine.outside('ip', 'address', 'add', '44.1.0.0/16', 'dev', 'lo')
   await upstream.listen(loopback, 53, hostNamespaceOf(engine))
   await upstream.listen(outsideAddress, 53, await engine.namespaceOf('outside'))
@@ -290,8 +292,8 @@ if (isLong) {
       t.true(await open.reaches(hostAddress))
       t.deepEqual(await app.ask('host.example.org'), answer(hostAddress))
       t.true(await app.isDenied(hostAddress))
-      const aliases = (await engine.objects('binding')).map((one) =>
-        formatIp(aliasOf(Number(one.tunnelKey), 0)),
+      const aliases = (await engine.objects('binding')).map((binding) =>
+        formatIp(aliasOf(Number(binding.tunnelKey), 0)),
       )
       const targets = [...aliases, '169.254.0.54'].flatMap((to) =>
         [app, open].map((from) => ({ from, to })),
@@ -369,7 +371,7 @@ if (isLong) {
       const talk = await app.sockets.connect('44.1.0.4', 443)
       await engine.run('sh', '-c', 'kill -USR2 $(cat /run/midonet/agent.pid)')
       const forwarding = async () => (await engine.status()).forwarding
-      await eventually(t, forwarding, (one) => one?.restarts === 1 && one.running)
+      await eventually(t, forwarding, (status) => status?.restarts === 1 && status.running)
       await assertEchoes(t, [talk])
       await engine.stopAgent('KILL')
       await assertEchoes(t, [talk])

@@ -23,7 +23,7 @@ test.after.always(async () => {
 })
 
 const start = fixture(async () => {
-  engine = await Engine.start([], {}, (one) => setResolvers(one, '127.0.0.53'))
+  engine = await Engine.start([], {}, (engine) => setResolvers(engine, '127.0.0.53'))
   await upstream.listen('127.0.0.53', 53, hostNamespaceOf(engine))
   await engine.outside('ip', 'address', 'add', '44.1.0.0/16', 'dev', 'lo')
   outside = new Sockets(await engine.namespaceOf('outside'))
@@ -69,9 +69,9 @@ test.serial('the example allows exactly its listed connections', async (t) => {
     ...['app example.com:443', 'app 44.1.0.3:443', 'db api.stripe.com:443', 'proxy 44.1.0.1:443'],
   ]
   const results = await Promise.all(
-    [...allowed, ...denied].map(async (one) => {
-      const [from = '', to = ''] = one.split(' ')
-      return (await connects(from, to)) ? [one] : []
+    [...allowed, ...denied].map(async (pair) => {
+      const [from = '', to = ''] = pair.split(' ')
+      return (await connects(from, to)) ? [pair] : []
     }),
   )
   t.deepEqual(results.flat(), allowed)
@@ -105,7 +105,7 @@ test.serial('the commands filter, complete and correct names', async (t) => {
     ['network rm shop_default', /active endpoints/],
     ['completion words -- ps pro', /^proxy\n$/],
     ...['ps', 'flows --from', 'policy show'].map(
-      (one) => [`${one} proxi`, /did you mean proxy/] as const,
+      (command) => [`${command} proxi`, /did you mean proxy/] as const,
     ),
   ] as const)
     t.regex(await output(words), expected, words)

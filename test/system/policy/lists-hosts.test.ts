@@ -19,8 +19,8 @@ test('container names are peers across hosts, over IPv4 and IPv6', async (t) => 
     '--subnet',
     'fd00:7::/64',
   ]
-  for (const one of engines)
-    await one.mustDocker(
+  for (const engine of engines)
+    await engine.mustDocker(
       'network',
       'create',
       '-d',

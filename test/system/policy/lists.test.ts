@@ -162,7 +162,7 @@ scenario(
     for (const address of excluded) t.not(await tryFrom('open', address), 'timeout', address)
     const before = await refusals()
     const results = [
-      ...excluded.map((one) => tryFrom('app', one)),
+      ...excluded.map((target) => tryFrom('app', target)),
       tryFrom('app', remote.public, 81),
     ]
     t.deepEqual(await Promise.all(results), Array(results.length).fill('refused'))

@@ -48,10 +48,9 @@ scenario('a list on a network of another driver is a problem', async (t) => {
 })
 
 scenario('a service that has lost its alias is a problem', async (t) => {
-  const labels = ['project=shop', 'service=web', 'oneoff=False', 'config-hash=1'].flatMap((one) => [
-    '--label',
-    `com.docker.compose.${one}`,
-  ])
+  const labels = ['project=shop', 'service=web', 'oneoff=False', 'config-hash=1'].flatMap(
+    (label) => ['--label', `com.docker.compose.${label}`],
+  )
   await engine.sleeper('app', `${withPolicy('shop', { ingress: 'none' })},alias=web`, ...labels)
   t.deepEqual(await codes(), [])
   await reconnect('app')

@@ -32,12 +32,12 @@ let engine: Engine
 let major = 0
 
 test.after.always(async () => {
-  for (const one of [...opened, ...Object.values(mocks)]) one.close()
+  for (const closable of [...opened, ...Object.values(mocks)]) closable.close()
   await engine?.close()
 })
 
 const start = fixture(async () => {
-  engine = await Engine.start([], {}, (one) => setResolvers(one, servers.host))
+  engine = await Engine.start([], {}, (engine) => setResolvers(engine, servers.host))
   major = Number.parseInt((await engine.askDocker<{ Version: string }>('/version')).Version, 10)
   await engine.outside('ip', 'address', 'add', '44.1.0.0/16', 'dev', 'lo')
   await mocks.host.listen(servers.host, 53, hostNamespaceOf(engine))
@@ -195,7 +195,8 @@ test.serial('names and internet work over IPv6 alone, also with DNS64', async (t
   await engine.run('ip', 'address', 'add', `${hostAddress6}/64`, 'dev', 'eth0', 'nodad')
   await engine.outside('ip', 'address', 'add', `${outsideAddress6}/64`, 'dev', 'eth0', 'nodad')
   const [open, inward] = ['64:ff9b::2c01:7', '64:ff9b::a09:7']
-  for (const one of [open, inward]) await engine.outside('ip', 'address', 'add', one, 'dev', 'lo')
+  for (const address of [open, inward])
+    await engine.outside('ip', 'address', 'add', address, 'dev', 'lo')
   await engine.outside('ip', '-6', 'route', 'replace', 'default', 'via', hostAddress6)
   await engine.run('ip', '-6', 'route', 'replace', 'default', 'via', outsideAddress6)
   mocks.host.records.set('old.example.org', [open, inward])
@@ -204,9 +205,9 @@ test.serial('names and internet work over IPv6 alone, also with DNS64', async (t
   // Older engines leave an IPv6 server in the container's resolv.conf.
   await app.ask('old.example.org', { type: 'AAAA' }, major >= 28 ? undefined : dnsProxyAddress6)
   const wide = await container('wide', 'six', 'internet:443', ...dns6)
-  for (const one of [app, wide]) {
-    t.true(await one.reaches(open))
-    t.false(await one.reaches(inward, 700))
+  for (const client of [app, wide]) {
+    t.true(await client.reaches(open))
+    t.false(await client.reaches(inward, 700))
   }
   if (major < 28) return
   const run = ['run', '--network', withPolicy('six', { egress: name }), 'midonet-test', 'true']
@@ -234,7 +235,7 @@ test.serial("a wildcard's address is closed when it becomes local", async (t) =>
   mocks.host.records.set('peer.example.org', ['44.3.0.7'])
   const app = await container('app', 'net', '*.example.org:443', ...proxyDns)
   const exact = await container('exact', 'net', 'lan.example.org:443', ...proxyDns)
-  for (const one of [app, exact]) await one.ask('lan.example.org')
+  for (const client of [app, exact]) await client.ask('lan.example.org')
   await app.ask('peer.example.org')
   t.true(await app.reaches('44.1.7.7'))
   await engine.run('ip', 'link', 'add', 'lan', 'up', 'type', 'veth')
@@ -259,8 +260,8 @@ test.serial('denials name the true lookups, and the name whose address has expir
   mocks.host.records.set('moved.example.org', ['44.1.0.9'])
   const search = ['--dns-search', 'own.test']
   const app = await container('app', 'net', 'moved.example.org:443', ...proxyDns, ...search)
-  for (const one of ['a.example.net.own.test', 'a.example.net', 'nexus.eu.own.test'])
-    await app.ask(one)
+  for (const name of ['a.example.net.own.test', 'a.example.net', 'nexus.eu.own.test'])
+    await app.ask(name)
   await app.ask('moved.example.org')
   mocks.host.records.delete('moved.example.org')
   const dropped = async () => (await engine.midonet('flows', '--dropped')).stdout

@@ -35,7 +35,7 @@ test.afterEach.always((t) => {
 })
 
 const start = fixture(async () => {
-  engine = await Engine.start([], {}, (one) => setResolvers(one, '127.0.0.53'))
+  engine = await Engine.start([], {}, (engine) => setResolvers(engine, '127.0.0.53'))
   await upstream.listen('127.0.0.53', 53, hostNamespaceOf(engine))
   const compose = `${downloaded('docker-sid')}/usr/libexec/docker/cli-plugins/docker-compose`
   // The engine of another release has its own mounts, but shares /run.
@@ -73,7 +73,9 @@ async function json<T>(...words: string[]): Promise<T> {
 /** Returns the lists of a suggestion by service. */
 async function listsOf(network: string) {
   const { services } = await json<Suggestion>('policy', 'suggest', network)
-  return Object.fromEntries(services.map((one) => [one.name, Object.values(one.driverOpts)]))
+  return Object.fromEntries(
+    services.map((service) => [service.name, Object.values(service.driverOpts)]),
+  )
 }
 
 test.serial('the tutorial', async (t) => {
@@ -121,7 +123,7 @@ async function runWorkload(t: ExecutionContext, compose: string, firstClient: nu
   await must(
     t,
     [
-      ...clients.map((one) => `ip netns exec outside curl --interface ${one} ${published}`),
+      ...clients.map((client) => `ip netns exec outside curl --interface ${client} ${published}`),
       ...[get('proxy-1', 'app'), get('proxy-1', `[${app6}]:81`)],
       ...[get('app-1', db), get('app-2', 'api.example.com'), get('app-2', '44.1.0.9')],
       'docker exec store-app-1 nslookup -type=a readiness-probe.example.com',
@@ -180,10 +182,10 @@ test.serial(
         'proxy-1 api.example.com 80',
       ],
     ]
-    const attempts = unseen.map(async (one) => {
-      const [from, ...target] = one.split(' ')
+    const attempts = unseen.map(async (pair) => {
+      const [from, ...target] = pair.split(' ')
       const { code } = await engine.exec(`store-${from}`, 'nc', '-w', '2', ...target, '-e', 'true')
-      return code === 0 ? [one] : []
+      return code === 0 ? [pair] : []
     })
     t.deepEqual((await Promise.all(attempts)).flat(), [])
     await eventually(t, async () => (await denials()).length >= unseen.length, true)
@@ -309,7 +311,7 @@ test.serial(
     t.like(await engine.run('nsenter', ...enter, script, process.execPath, burst), { code: 0 })
     await must(t, 'sleep 1; docker rm -f sender')
     const { isComplete, services } = await json<Suggestion>('policy', 'suggest', 'burst')
-    const sent = services[1]?.egress.filter((one) => one.endsWith('/udp'))
+    const sent = services[1]?.egress.filter((entry) => entry.endsWith('/udp'))
     t.deepEqual([isComplete, sent], [true, entries('/udp', 200)])
 
     await connect(2_000)

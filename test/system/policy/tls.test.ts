@@ -23,22 +23,22 @@ const opened: Socket[] = []
 let engine: Engine
 
 test.after.always(async () => {
-  for (const one of [upstream, sites]) one.close()
+  for (const server of [upstream, sites]) server.close()
   await engine?.close()
 })
 
 const start = fixture(async () => {
-  engine = await Engine.start([], {}, async (one) => {
-    await setResolvers(one, outsideAddress)
-    await one.run('ip', 'address', 'add', '2001:db8::1/64', 'dev', 'eth0', 'nodad')
-    await one.outside('ip', 'address', 'add', '2001:db8::2/64', 'dev', 'eth0', 'nodad')
-    await one.run('ip', '-6', 'route', 'replace', 'default', 'via', '2001:db8::2')
-    await one.outside('ip', '-6', 'route', 'replace', 'default', 'via', '2001:db8::1')
+  engine = await Engine.start([], {}, async (engine) => {
+    await setResolvers(engine, outsideAddress)
+    await engine.run('ip', 'address', 'add', '2001:db8::1/64', 'dev', 'eth0', 'nodad')
+    await engine.outside('ip', 'address', 'add', '2001:db8::2/64', 'dev', 'eth0', 'nodad')
+    await engine.run('ip', '-6', 'route', 'replace', 'default', 'via', '2001:db8::2')
+    await engine.outside('ip', '-6', 'route', 'replace', 'default', 'via', '2001:db8::1')
   })
   const outside = await engine.namespaceOf('outside')
-  for (const one of [address, address6]) {
-    await engine.outside('ip', 'address', 'add', one, 'dev', 'lo')
-    await sites.listen(outside, one)
+  for (const added of [address, address6]) {
+    await engine.outside('ip', 'address', 'add', added, 'dev', 'lo')
+    await sites.listen(outside, added)
   }
   await upstream.listen(outsideAddress, 53, outside)
   const subnets = ['--subnet', '10.1.0.0/24', '--ipv6', '--subnet', 'fd00:1::/64']
@@ -47,7 +47,7 @@ const start = fixture(async () => {
 
 test.afterEach.always(async (t) => {
   if (!t.passed) t.log(engine.log('node'))
-  for (const one of opened.splice(0)) one.destroy()
+  for (const socket of opened.splice(0)) socket.destroy()
   sites.forget()
   await engine.docker('rm', '-f', 'app')
 })
@@ -195,7 +195,7 @@ if (isLong) {
       (await engine.dpctl('dump-flows')).match(/src=\d+,dst=443\b/g)?.length ?? 0
     const all = await Promise.all(Array.from({ length: 40 }, () => app.tls(listed)))
     t.true((await flowsOfPorts()) >= all.length)
-    for (const one of all) one.resume().end()
+    for (const socket of all) socket.resume().end()
     await eventually(t, flowsOfPorts, 0)
   })
 

@@ -134,9 +134,9 @@ scenario('options on a network of another driver are reported', async (t) => {
 })
 
 scenario('a network that requires a policy refuses a container without its own list', async (t) => {
-  const options = ['require-policy=true', 'ingress=none'].flatMap((one) => [
+  const options = ['require-policy=true', 'ingress=none'].flatMap((option) => [
     '-o',
-    `org.midonet.${one}`,
+    `org.midonet.${option}`,
   ])
   await network('strict', ...options)
   const { stderr } = await engine.docker('run', '--rm', '--network', 'strict', image, 'true')

@@ -21,7 +21,7 @@ test('a change reaches every host, also one that was down', async (t) => {
   ]
   cluster.closeAfter(t)
   t.teardown(() => {
-    for (const one of [near, far]) one.close()
+    for (const site of [near, far]) site.close()
   })
   for (const index of [0, 1]) await cluster.network(index, 'net', '10.7.0.0/24')
   await near.policy('set', 'base', 'none')

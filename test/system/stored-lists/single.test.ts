@@ -98,7 +98,7 @@ test.serial('an exact name takes over the connections of a wildcard', async (t) 
     const lines: readonly [string, string, string[]][] = JSON.parse(
       `[${stdout.trim().split('\n').join()}]`,
     )
-    const groupsOf = (to: string) => lines.findLast(([, one]) => one === to)?.[2].length
+    const groupsOf = (to: string) => lines.findLast(([, line]) => line === to)?.[2].length
     return [apiAddress, wwwAddress].map(groupsOf)
   }
   await eventually(t, allowed, [1, 0])
@@ -190,7 +190,7 @@ test.serial(
     await site.policy('set', 'unused', wwwAddress)
     const late = await site.start('late', '@job @newer')
     t.like(await engine.midonet('restore', '/run/backup.jsonl'), { code: 0 })
-    for (const one of [app, late]) t.true(await one.isDenied(apiAddress))
+    for (const client of [app, late]) t.true(await client.isDenied(apiAddress))
     await assertEchoes(t, [await app.connect(plainAddress), await late.connect(plainAddress)])
     await assertEchoes(t, [await late.connect(wwwAddress)])
     await t.throwsAsync(site.policy('ls', 'unused'), { message: /no stored list/ })

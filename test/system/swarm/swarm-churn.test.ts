@@ -153,10 +153,10 @@ const deaths = {
     await engine.mustDocker('plugin', 'enable', pluginName)
   },
   async 'the others lose their Docker, and so the Swarm its leader'(engine: Engine) {
-    const others = swarm.engines.filter((one) => one !== engine)
-    await Promise.all(others.map((one) => one.stopDocker('KILL')))
+    const others = swarm.engines.filter((host) => host !== engine)
+    await Promise.all(others.map((engine) => engine.stopDocker('KILL')))
     await sleep(leaderlessMs)
-    await Promise.all(others.map((one) => one.startDocker()))
+    await Promise.all(others.map((engine) => engine.startDocker()))
   },
   async 'etcd is restored from a snapshot'() {
     const file = swarm.store.save()
@@ -164,7 +164,7 @@ const deaths = {
     await swarm.store.restore(file)
     // The agents may pause a large deletion, which is then confirmed.
     await sleep(restoredMs)
-    await Promise.all(swarm.engines.map((one) => one.midonet('repair', '--confirm')))
+    await Promise.all(swarm.engines.map((engine) => engine.midonet('repair', '--confirm')))
   },
   async 'Docker returns incomplete lists'(engine: Engine) {
     const short = engine.spawn(process.execPath, shortDocker)

@@ -269,8 +269,12 @@ test.serial('tasks and their open connections to a VIP do not need the agents', 
     }),
   )
   const vip = await vipOf(swarm.leader, 'web')
-  const clients = [client, ...machines.map(({ task }) => task)].flatMap((one) => [one, one, one])
-  const idle = await Promise.all(clients.map((one) => one.connect(vip, 81)))
+  const clients = [client, ...machines.map(({ task }) => task)].flatMap((sockets) => [
+    sockets,
+    sockets,
+    sockets,
+  ])
+  const idle = await Promise.all(clients.map((sockets) => sockets.connect(vip, 81)))
   await assertEchoes(t, idle)
   // A new pool member changes the flows of those connections.
   await createWeb(swarm, 'later', '--replicas', '1')
@@ -279,7 +283,7 @@ test.serial('tasks and their open connections to a VIP do not need the agents', 
 
   await Promise.all(swarm.engines.map((engine) => engine.signalPlugin('STOP')))
   try {
-    const echoed = await Promise.all(idle.map((one) => one.echoes(undefined, 10_000)))
+    const echoed = await Promise.all(idle.map((talk) => talk.echoes(undefined, 10_000)))
     t.deepEqual(
       echoed,
       idle.map(() => true),

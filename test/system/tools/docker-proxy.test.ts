@@ -35,7 +35,9 @@ interface Ports {
 async function portsOf(name: string): Promise<Ports> {
   const { Id, NetworkSettings } = await request('GET', `/containers/${name}/json`)
   const all: { Id: string; Ports: object[] }[] = await request('GET', '/containers/json?all=1')
-  const listed = all.find((one) => one.Id === Id)?.Ports.map((one) => JSON.stringify(one))
+  const listed = all
+    .find((container) => container.Id === Id)
+    ?.Ports.map((port) => JSON.stringify(port))
   return { inspected: NetworkSettings.Ports, listed: listed?.sort() ?? ['not listed'] }
 }
 
