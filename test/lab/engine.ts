@@ -196,6 +196,13 @@ export class Engine {
     throw new EngineError(`docker ${args.join(' ')}: ${stderr.trim()}`)
   }
 
+  /** Runs a script with `words` as $0, $1 and so on, and returns its output. @throws EngineError when it fails */
+  async sh(script: string, ...words: string[]): Promise<string> {
+    const { code, stdout, stderr } = await this.run('sh', '-ec', script, ...words)
+    if (code !== 0) throw new EngineError(`${script}: ${stderr}`)
+    return stdout
+  }
+
   /** Starts a long-running command inside; it is ended with the machine at the latest. */
   spawn(command: string, ...args: string[]): ChildProcess {
     const child = spawn('nsenter', this.enter(command, args), {

@@ -1,7 +1,7 @@
 /** A machine whose dockerd gives the DNS proxy's address to all containers. The host's resolver is a mock on loopback. */
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../dns-upstream.ts'
-import { Engine, EngineError, outsideAddress } from '../engine.ts'
+import { Engine, outsideAddress } from '../engine.ts'
 
 /** The address of the mock, which is that of systemd-resolved. */
 export const loopback = '127.0.0.53'
@@ -18,16 +18,9 @@ export function createUpstream(): MockUpstream {
   })
 }
 
-/** Runs a script on the machine and returns its output. @throws EngineError */
-export async function shell(engine: Engine, script: string, ...words: string[]): Promise<string> {
-  const { code, stdout, stderr } = await engine.run('sh', '-ec', script, ...words)
-  if (code !== 0) throw new EngineError(`${script}: ${stderr}`)
-  return stdout
-}
-
 /** Replaces the settings of dockerd. */
 export async function writeSettings(engine: Engine, settings: object): Promise<void> {
-  await shell(engine, `printf %s "$0" >${file}`, JSON.stringify(settings))
+  await engine.sh(`printf %s "$0" >${file}`, JSON.stringify(settings))
 }
 
 /** Makes the mock the host's resolver. */

@@ -84,9 +84,7 @@ export async function removeObject(kind: string, id: string): Promise<void> {
 
 /** Runs a script on the host and returns its output. @throws EngineError */
 export async function shell(script: string): Promise<string> {
-  const { code, stdout, stderr } = await engine.run('sh', '-ec', script)
-  if (code !== 0) throw new EngineError(`${script}: ${stderr}`)
-  return stdout.trim()
+  return (await engine.sh(script)).trim()
 }
 
 /** Runs commands of `midonet cli` and returns their output. @throws EngineError */

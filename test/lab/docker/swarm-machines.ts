@@ -10,6 +10,7 @@ import { join } from 'node:path'
 import { waitFor } from '../../wait.ts'
 import { setResolvers } from '../dns-upstream.ts'
 import { Engine, EngineError } from '../engine.ts'
+import { sh } from '../hosts.ts'
 import { pluginName, startPlugin } from './plugin-machine.ts'
 import { SwarmStore } from './swarm-store.ts'
 
@@ -187,11 +188,6 @@ function underlayOf(index: number): string {
 function addressesOf(index: number): readonly string[] {
   const address = underlayOf(index)
   return ['--advertise-addr', address, '--listen-addr', `${address}:2377`]
-}
-
-function sh(script: string): void {
-  const { status, stderr } = spawnSync('sh', ['-ec', script], { encoding: 'utf8' })
-  if (status !== 0) throw new EngineError(`${script}\n${stderr}`)
 }
 
 /**

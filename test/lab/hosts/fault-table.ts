@@ -3,7 +3,7 @@ import type { ExecutionContext } from 'ava'
 import type { Status } from '../../../diagnostics/status/status.ts'
 import type { ProblemCode } from '../../../problems/index.ts'
 import { eventually, waitFor } from '../../wait.ts'
-import { type Engine, EngineError } from '../engine.ts'
+import type { Engine } from '../engine.ts'
 
 const minuteMs = 60_000
 
@@ -34,17 +34,10 @@ export type Fault = {
     }
 )
 
-/** Runs a script on the host. @throws EngineError */
-export async function shell(engine: Engine, script: string): Promise<string> {
-  const { code, stdout, stderr } = await engine.run('sh', '-ec', script)
-  if (code !== 0) throw new EngineError(`${script}: ${stderr}`)
-  return stdout.trim()
-}
-
 /** Injects a fault and checks the outcome. Only the periodic checks find it, because it reads no fresh status. */
 export async function runFault(t: ExecutionContext, engine: Engine, fault: Fault): Promise<void> {
   const { breaks, inject } = fault
-  const run = (step: Step) => (typeof step === 'string' ? shell(engine, step) : step())
+  const run = (step: Step) => (typeof step === 'string' ? engine.sh(step) : step())
   const problems = async () => (await engine.status()).problemDetails ?? []
   await waitFor('traffic before the fault', () => breaks(1), true)
   await waitFor('no problem before the fault', problems, [])

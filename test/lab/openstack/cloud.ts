@@ -7,13 +7,12 @@
  */
 
 import assert from 'node:assert/strict'
-import { execFileSync } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
 import { cpSync } from 'node:fs'
 import { waitFor } from '../../wait.ts'
 import { Engine } from '../engine.ts'
 import type { EtcdCluster } from '../etcd/etcd-cluster.ts'
-import { joinUnderlay, startStore, stopStore, underlayOf } from '../hosts.ts'
+import { joinUnderlay, sh, startStore, stopStore, underlayOf } from '../hosts.ts'
 import { commandsOf } from '../install/manual.ts'
 import { Controller } from './controller.ts'
 import {
@@ -212,8 +211,4 @@ ip -n hs-wan link set compute${index} master eth0 up`)
 
 function singular(collection: string): string {
   return collection.replace(/.*\//, '').replaceAll('-', '_').replace(/ies$/, 'y').replace(/s$/, '')
-}
-
-function sh(script: string): void {
-  execFileSync('sh', ['-ec', script])
 }

@@ -1,6 +1,5 @@
 /** A generated application on the machine: its containers, and the traffic that they can have. */
 import { composePrograms } from '../docker/compose.ts'
-import { shell } from '../docker/daemon-dns.ts'
 import { EngineError, hostAddress } from '../engine.ts'
 import { ports } from '../history/station.ts'
 import type { Random } from '../random.ts'
@@ -46,7 +45,7 @@ export class Deployment {
   async compose(project: string, words: string): Promise<void> {
     const api = process.env.MIDONET_ENGINE_ROOT ? '' : 'DOCKER_API_VERSION=1.41'
     const program = composePrograms[this.#application.compose]()
-    await shell(this.#world.engine, `cd /run/apps/${project}; ${api} ${program} ${words}`)
+    await this.#world.engine.sh(`cd /run/apps/${project}; ${api} ${program} ${words}`)
   }
 
   /** Opens the sockets of one replica of each service while `work` runs. */

@@ -4,7 +4,6 @@ import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import type { RunReport } from '../../../api/report.ts'
 import { built } from '../../../packaging/project.ts'
-import { shell } from '../docker/daemon-dns.ts'
 import { type Engine, EngineError, image } from '../engine.ts'
 import { randomOf } from '../random.ts'
 import { Client, chooseTraffic, externalProbes, findFailing, findPassing } from './probe.ts'
@@ -61,8 +60,8 @@ export async function tripOfJob({ engine }: RoundTripWorld, seed: number): Promi
     findFailing('observed', used),
   )
   const form = random.pick(['options', 'saved', 'report'])
-  if (form === 'report') await shell(engine, `${midonet} policy report ${name} --list >${file}`)
-  if (form !== 'options') await shell(engine, `${midonet} policy set ${name} --file ${file}`)
+  if (form === 'report') await engine.sh(`${midonet} policy report ${name} --list >${file}`)
+  if (form !== 'options') await engine.sh(`${midonet} policy set ${name} --file ${file}`)
   const options = form === 'options' ? printedOptions(summary) : `--allow @${name}`
   await run(`${name}-again`, options, async () => {
     const failing = await findFailing('enforced', used)

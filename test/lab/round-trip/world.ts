@@ -2,7 +2,7 @@
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { hostNamespaceOf, MockUpstream } from '../dns-upstream.ts'
-import { shell, useUpstream } from '../docker/daemon-dns.ts'
+import { useUpstream } from '../docker/daemon-dns.ts'
 import { Engine, hostAddress, outsideAddress } from '../engine.ts'
 import { Station } from '../history/station.ts'
 import { TlsSites } from '../traffic/tls-sites.ts'
@@ -54,10 +54,7 @@ export class RoundTripWorld {
     const own = createResolver(privateName)
     const sites = new TlsSites(tlsNames)
     const engine = await Engine.start([], {}, (machine) => useUpstream(machine, upstream))
-    await shell(
-      engine,
-      'for net in 44.1 10.38; do ip -n outside address add $net.0.0/16 dev lo; done',
-    )
+    await engine.sh('for net in 44.1 10.38; do ip -n outside address add $net.0.0/16 dev lo; done')
     const outside = await engine.namespaceOf('outside')
     const world = new RoundTripWorld(engine, outside, [upstream, own, sites])
     await own.listen(lanResolver, 53, outside)

@@ -6,7 +6,7 @@ import test, { type ExecutionContext } from 'ava'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { fixture } from '../../fixture.ts'
 import { MockUpstream } from '../../lab/dns-upstream.ts'
-import { shell, useUpstream } from '../../lab/docker/daemon-dns.ts'
+import { useUpstream } from '../../lab/docker/daemon-dns.ts'
 import { Engine } from '../../lab/engine.ts'
 import { duringJob, printedOptions } from '../../lab/round-trip/job.ts'
 import { TlsSites } from '../../lab/traffic/tls-sites.ts'
@@ -34,13 +34,10 @@ const start = fixture(async () => {
   sites = new TlsSites([listed, unlisted])
   publishSamples(sites, `https://${listed}`)
   engine = await Engine.start([], {}, (engine) => useUpstream(engine, upstream))
-  await shell(
-    engine,
-    `ip address add ${hostAddress6}/64 dev eth0 nodad
+  await engine.sh(`ip address add ${hostAddress6}/64 dev eth0 nodad
     ip -n outside address add ${outsideAddress6}/64 dev eth0 nodad
     ip -6 route add default via ${outsideAddress6}
-    for one in ${addresses.join(' ')}; do ip -n outside address add $one dev lo; done`,
-  )
+    for one in ${addresses.join(' ')}; do ip -n outside address add $one dev lo; done`)
   const outside = await engine.namespaceOf('outside')
   for (const address of addresses)
     for (const port of [443, deniedPort]) await sites.listen(outside, address, port)

@@ -19,7 +19,6 @@ import {
   loopback,
   problemCodes,
   resolves,
-  shell,
   startEngine,
   withProxy,
 } from '../../lab/docker/daemon-dns.ts'
@@ -39,7 +38,7 @@ const start = fixture(async () => {
 
 test.afterEach.always(async (t) => {
   if (!t.passed) t.log(engine.log('node'))
-  await shell(engine, '/usr/bin/docker ps -aq | xargs -r /usr/bin/docker rm -f')
+  await engine.sh('/usr/bin/docker ps -aq | xargs -r /usr/bin/docker rm -f')
 })
 
 test.after.always(async () => {
@@ -100,18 +99,17 @@ test.serial('a container with published ports on a bridge resolves through MidoN
 
 test.serial('the forwarder is no open resolver for the LAN', async (t) => {
   await start()
-  await shell(
-    engine,
+  await engine.sh(
     `ip -n outside route add 169.254.0.0/16 via ${hostAddress}; iptables -P FORWARD ACCEPT`,
   )
-  t.teardown(async () => void (await shell(engine, 'iptables -P FORWARD DROP')))
+  t.teardown(async () => void (await engine.sh('iptables -P FORWARD DROP')))
   const name = 'lan.example.test'
   for (const transport of ['udp', 'tcp'] as const)
     t.is(await ask('outside', name, { ...brief, transport }), 'TIMEOUT')
-  const counter = await shell(engine, 'nft list chain inet midonet dns_forward')
+  const counter = await engine.sh('nft list chain inet midonet dns_forward')
   t.regex(counter, /packets [1-9].* drop comment "not a client/)
   // The forwarder checks the source as well.
-  await shell(engine, 'nft insert rule inet midonet dns_forward accept')
+  await engine.sh('nft insert rule inet midonet dns_forward accept')
   t.is(await ask('outside', name, brief), 'TIMEOUT')
   t.false(upstream.names.includes(name))
 })
@@ -131,7 +129,7 @@ test.serial('no entry of an egress list opens the forwarder', async (t) => {
   const socket = await bindDatagrams(namespace, '0.0.0.0', 0)
   t.teardown(() => void socket.close())
   const dropped = async () =>
-    /packets (\d+).*not a client/.exec(await shell(engine, 'nft list table inet midonet'))?.[1]
+    /packets (\d+).*not a client/.exec(await engine.sh('nft list table inet midonet'))?.[1]
   await engine.midonet('status')
   const before = await dropped()
   socket.send(Buffer.concat([queryFor(name)], 900), 53, dnsProxyAddress)
@@ -230,7 +228,7 @@ test.serial('damage to the link or the rules is repaired', async (t) => {
   const repairs = async () => (await engine.status()).repairs.length
   for (const fault of faults) {
     const before = await repairs()
-    await shell(engine, fault)
+    await engine.sh(fault)
     await waitFor(`the repair of ${fault}`, repairs, (count) => count > before)
     t.true(await resolves(engine, 'app'), fault)
   }
@@ -240,7 +238,7 @@ test.serial('damage to the link or the rules is repaired', async (t) => {
 test.serial('a firewall that drops the queries is reported with a remedy', async (t) => {
   await start()
   await engine.sleeper('app', 'bridge')
-  const iptables = (rule: string) => shell(engine, `iptables ${rule}`)
+  const iptables = (rule: string) => engine.sh(`iptables ${rule}`)
   // ufw does this by default.
   await iptables('-I INPUT -i docker0 -j DROP')
   t.true(await resolves(engine, 'app'))
@@ -250,7 +248,7 @@ test.serial('a firewall that drops the queries is reported with a remedy', async
   t.deepEqual(await problemCodes(engine), ['firewall-drops-traffic'])
   const [problem = ''] = (await engine.status()).problems
   t.regex(problem, /DOCKER-USER .* drops the DNS queries of the containers on docker0/)
-  await shell(engine, problem.split('firewall: ')[1] ?? 'false')
+  await engine.sh(problem.split('firewall: ')[1] ?? 'false')
   t.true(await resolves(engine, 'app'))
   t.deepEqual(await problemCodes(engine), [])
   for (const _ of [1, 2, 3]) await iptables('-D DOCKER-USER 1')
@@ -263,17 +261,16 @@ test.serial('a firewall that drops the queries is reported with a remedy', async
 test.serial('routes and addresses that hide the forwarder are reported', async (t) => {
   await start()
   await engine.sleeper('app', 'bridge')
-  await shell(
-    engine,
+  await engine.sh(
     `ip route add default via ${outsideAddress} table 52; ip rule add to 169.254.0.0/16 lookup 52 priority 5000`,
   )
   t.deepEqual(await problemCodes(engine), ['dns-forwarder-failed'])
-  await shell(engine, (await engine.status()).problems[0]?.split('run: ')[1] ?? 'false')
+  await engine.sh((await engine.status()).problems[0]?.split('run: ')[1] ?? 'false')
   t.true(await resolves(engine, 'app'))
   t.deepEqual(await problemCodes(engine), [])
-  await shell(engine, `ip rule del priority 5000; ip address add ${dnsProxyAddress}/32 dev lo`)
+  await engine.sh(`ip rule del priority 5000; ip address add ${dnsProxyAddress}/32 dev lo`)
   t.regex(await doctorsLine(engine), /^PROBLEM +dns .*the host itself has the address/)
-  await shell(engine, `ip address del ${dnsProxyAddress}/32 dev lo`)
+  await engine.sh(`ip address del ${dnsProxyAddress}/32 dev lo`)
   t.deepEqual(await problemCodes(engine), [])
 })
 
@@ -305,8 +302,7 @@ test.serial('a build runs behind the default list of its network', async (t) => 
   await once(server.listen({ fd }), 'listening')
   await network('-d', 'midonet', '-o', `org.midonet.egress=${listed}`, 'builds')
   const writeStep = (host: string) =>
-    shell(
-      engine,
+    engine.sh(
       'mkdir -p /run/context; printf %s "$0" >/run/context/Dockerfile',
       `FROM ${image}\nRUN wget -O - http://${host}/\n`,
     )
@@ -326,8 +322,7 @@ test.serial('a build runs behind the default list of its network', async (t) => 
   t.is((await buildClassic('other.example.test', 'default')).code, 0)
   // The engine's BuildKit is called through the API, because newer clients need a plugin for it.
   const buildKit = (attachment: string) =>
-    shell(
-      engine,
+    engine.sh(
       `tar -C /run/context -c . | curl -sS --unix-socket /run/docker.sock -H 'Content-Type: application/x-tar' --data-binary @- 'http://docker/build?version=2&nocache=1&networkmode=${attachment}'`,
     )
   for (const attachment of ['default', 'host'])

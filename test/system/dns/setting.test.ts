@@ -9,7 +9,6 @@ import {
   doctorsLine,
   problemCodes,
   resolves,
-  shell,
   startEngine,
   useUpstream,
   withProxy,
@@ -36,7 +35,7 @@ async function restartDocker(engine: Engine): Promise<void> {
 
 /** Returns what the host has of the forwarder. */
 async function traces(engine: Engine): Promise<readonly string[]> {
-  const text = await shell(engine, 'ip link; nft list ruleset; ls /run/midonet')
+  const text = await engine.sh('ip link; nft list ruleset; ls /run/midonet')
   return [dnsForwarderLink, 'dns_forward', 'dns-forwarder'].filter((word) => text.includes(word))
 }
 
@@ -142,7 +141,7 @@ test.serial('no query leaves without the agent, and --clean and off are reported
   t.deepEqual(await problemCodes(engine), ['dns-forwarder-off'])
   t.deepEqual(await traces(engine), [])
   // An administrator runs another server at the address.
-  await shell(engine, `ip address add ${dnsProxyAddress}/32 dev lo`)
+  await engine.sh(`ip address add ${dnsProxyAddress}/32 dev lo`)
   t.deepEqual(await problemCodes(engine), [])
 })
 

@@ -11,7 +11,7 @@ import { post } from '../../driver/agent.ts'
 import { isLong } from '../../effort.ts'
 import { midonetCommand } from '../../lab/bundle.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
-import { type Fault, type Probe, runFault, shell } from '../../lab/hosts/fault-table.ts'
+import { type Fault, type Probe, runFault } from '../../lab/hosts/fault-table.ts'
 import { timers } from '../../lab/timers.ts'
 
 const [web, vip] = ['10.1.0.10', '203.0.113.7']
@@ -20,7 +20,7 @@ const store = '/var/lib/midonet/store'
 
 let engine: Engine
 
-const sh = (script: string) => shell(engine, script)
+const sh = async (script: string) => (await engine.sh(script)).trim()
 const docker = (words: string) => engine.mustDocker(...words.split(' '))
 const restart = (container: string) => () => docker(`restart -t 0 ${container}`)
 const inside = (container: string, script: string) => async () =>

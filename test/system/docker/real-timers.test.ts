@@ -7,7 +7,7 @@ import test from 'ava'
 import { dockerId, networkBody, post } from '../../driver/agent.ts'
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
-import { Engine, EngineError } from '../../lab/engine.ts'
+import { Engine } from '../../lab/engine.ts'
 import type { EtcdCluster } from '../../lab/etcd/etcd-cluster.ts'
 import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
 import { waitForPasses } from '../../lab/timers.ts'
@@ -56,11 +56,6 @@ test.after.always(async () => {
   if (etcd !== undefined) await stopStore(etcd)
 })
 
-async function shell(on: Engine, script: string): Promise<void> {
-  const { code, stderr } = await on.run('sh', '-ec', script)
-  if (code !== 0) throw new EngineError(`${script}: ${stderr}`)
-}
-
 /** Milliseconds from `startMs` until the value is as expected. */
 async function msUntil<T>(
   startMs: number,
@@ -94,7 +89,7 @@ async function causeEvent(): Promise<void> {
 /** Leftovers that the reconciler must find, and the events that make it look. */
 const orphans = fixture(async () => {
   const startMs = performance.now()
-  await shell(engine, 'ip link add mn00000000001 type veth peer name stray')
+  await engine.sh('ip link add mn00000000001 type veth peer name stray')
   const pluginSocket = `/proc/${engine.pid}/root/run/docker/plugins/midonet.sock`
   await post(
     pluginSocket,
@@ -112,11 +107,8 @@ const pathFailure = fixture(async () => {
   // A first probe that had failed would show within these passes, and be repeated.
   await waitForPasses(engine, 'gateway', 2)
   await waitFor('a successful probe', paths, [false])
-  await shell(
-    peer,
-    `nft 'add table inet cut; add chain inet cut in { type filter hook input priority 0; }
-    add rule inet cut in meta l4proto udp drop'`,
-  )
+  await peer.sh(`nft 'add table inet cut; add chain inet cut in { type filter hook input priority 0; }
+    add rule inet cut in meta l4proto udp drop'`)
   return msUntil(emptyAtMs, paths, [true])
 })
 
@@ -222,11 +214,8 @@ if (isLong)
     leastMs: 180_000,
     async measure() {
       const startMs = performance.now()
-      await shell(
-        engine,
-        `ip link add mn00000000002 up type veth peer name stray netns outside
-        ip -n outside link set stray up`,
-      )
+      await engine.sh(`ip link add mn00000000002 up type veth peer name stray netns outside
+        ip -n outside link set stray up`)
       return msUntil(startMs, repairs, /link mn00000000002.*removed/, 360_000)
     },
   }
