@@ -20,11 +20,12 @@ import { Scope, type Step } from '../../runtime/scope.ts'
 import type { Trigger } from '../../runtime/trigger.ts'
 import { Watchers } from '../../topology/store/transaction.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
-import { dockerId, dockerNetwork, fakeAccess, networkBody, post, send } from '../driver/agent.ts'
+import { dockerId, dockerNetwork, fakeAccess, networkBody } from '../driver/agent.ts'
 import { FakeDocker } from '../driver/fake-docker.ts'
 import { FakeLinks } from '../driver/fake-links.ts'
 import { FakeHost } from '../gateway/fake.ts'
 import { directoryOf } from '../runtime/scope.ts'
+import { post, send } from '../socket-request.ts'
 import { eventually } from '../wait.ts'
 
 /** A forwarder on an in-memory datapath, behind the messages of the worker thread. */

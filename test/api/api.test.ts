@@ -8,7 +8,8 @@ import { ApiError } from '../../api/error.ts'
 import { listenOnSocket } from '../../api/socket.ts'
 import { ForwardingError } from '../../core/worker/supervisor.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
-import { dockerId, networkBody, send, startAgent } from '../driver/agent.ts'
+import { dockerId, networkBody, startAgent } from '../driver/agent.ts'
+import { send } from '../socket-request.ts'
 
 function routesOf(trace: (port: string, packet: string) => Promise<unknown>) {
   return [

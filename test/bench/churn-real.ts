@@ -9,7 +9,6 @@ import { once } from 'node:events'
 import { connect, createServer, type Server, type Socket } from 'node:net'
 import { realClock } from '../../runtime/clock.ts'
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
-import { post } from '../driver/agent.ts'
 import { logCommits } from '../lab/etcd/commit-log.ts'
 import {
   hostName,
@@ -20,6 +19,7 @@ import {
   storeAddress,
 } from '../lab/hosts.ts'
 import { Stage } from '../lab/stage.ts'
+import { post } from '../socket-request.ts'
 import { type Churn, type ChurnFigures, prepareChurn, runChurn } from '../topology/churn.ts'
 import { defaultCosts } from '../topology/fake-etcd.ts'
 import { measureChurn } from '../topology/scale-measure.ts'

@@ -3,9 +3,9 @@
 import { createHash } from 'node:crypto'
 import { statSync, writeFileSync } from 'node:fs'
 import { inNamespace } from '../../datapath/linux/namespace.ts'
-import { send } from '../driver/agent.ts'
 import { Engine, EngineError } from '../lab/engine.ts'
 import { Usage } from '../lab/usage.ts'
+import { send } from '../socket-request.ts'
 
 const idOf = (name: string) => createHash('sha256').update(name).digest('hex')
 

@@ -18,8 +18,8 @@ import { startTraces } from '../../trace/feature.ts'
 import { startTraffic } from '../../traffic/feature.ts'
 import { startFlows } from '../../traffic/history/feature.ts'
 import { fill, host } from '../bench/trace.ts'
-import { send } from '../driver/agent.ts'
 import { scopeOf } from '../runtime/scope.ts'
+import { send } from '../socket-request.ts'
 import { coreOf } from './core.ts'
 
 /** Starts the features on a host whose containers Docker has created, but whose Docker does not respond. */

@@ -1,7 +1,6 @@
 /** A driver fixture with temporary sockets, an in-memory store, fake links, and a client that acts as Docker. */
 
 import { mkdtempSync, rmSync } from 'node:fs'
-import { request } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { ExecutionContext } from 'ava'
@@ -30,17 +29,11 @@ import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { kinds } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
+import { type DriverResponse, post } from '../socket-request.ts'
 import { FakeContainers } from './fake-container.ts'
 import { FakeDocker } from './fake-docker.ts'
 import { FakeLinks } from './fake-links.ts'
 import { FakeLiveness } from './fake-liveness.ts'
-
-/** An HTTP response from the driver. */
-export interface DriverResponse {
-  readonly status: number
-  /** Undefined when the body is not JSON. */
-  readonly body: Record<string, unknown> | undefined
-}
 
 /** A running driver and its dependencies. */
 export interface Agent {
@@ -205,45 +198,6 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
 
 /** A driver context with fake links. */
 export type MemoryContext = CallContext & { readonly links: FakeLinks }
-
-/** Sends a POST request to a Unix socket. */
-export function post(
-  socketPath: string,
-  path: string,
-  body?: object | string,
-): Promise<DriverResponse> {
-  return send(socketPath, 'POST', path, body)
-}
-
-/** Sends an HTTP request to a Unix socket. */
-export function send(
-  socketPath: string,
-  method: string,
-  path: string,
-  body?: object | string,
-): Promise<DriverResponse> {
-  return new Promise((resolve, reject) => {
-    const outgoing = request({ socketPath, method, path, agent: false }, (incoming) => {
-      const parts: Buffer[] = []
-      incoming.on('data', (part: Buffer) => parts.push(part))
-      incoming.on('error', reject)
-      incoming.on('end', () => {
-        const text = Buffer.concat(parts).toString()
-        resolve({ status: incoming.statusCode ?? 0, body: tryParse(text) })
-      })
-    })
-    outgoing.on('error', reject)
-    outgoing.end(typeof body === 'object' ? JSON.stringify(body) : body)
-  })
-}
-
-function tryParse(text: string): Record<string, unknown> | undefined {
-  try {
-    return JSON.parse(text)
-  } catch {
-    return undefined
-  }
-}
 
 /** Returns all stored objects except the host, as `kind/id`. */
 export function contents(store: Store): readonly string[] {

@@ -14,8 +14,9 @@ import { checkProxySocket } from '../../api-proxy/socket-path.ts'
 import { readSettings } from '../../core/settings.ts'
 import { publish } from '../../driver/model/endpoint/endpoint.ts'
 import fc from '../fast-check.ts'
+import { send } from '../socket-request.ts'
 import { eventually } from '../wait.ts'
-import { dockerId, endpointBody, networkBody, send, startAgent } from './agent.ts'
+import { dockerId, endpointBody, networkBody, startAgent } from './agent.ts'
 
 const endpoint = dockerId(2)
 const Networks = { shop: { EndpointID: endpoint } }

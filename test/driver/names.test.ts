@@ -2,7 +2,8 @@
 
 import test from 'ava'
 import { replaceIds } from '../../names/names.ts'
-import { dockerId, endpointBody, joinBody, networkBody, send, startAgent } from './agent.ts'
+import { send } from '../socket-request.ts'
+import { dockerId, endpointBody, joinBody, networkBody, startAgent } from './agent.ts'
 import { dockerContainer } from './fake-docker.ts'
 
 const [red, blue, web] = [dockerId(1), dockerId(2), dockerId(11)]

@@ -18,8 +18,9 @@ import { openEarlySocket } from '../../api/early-socket.ts'
 import { limits, listenOnSocket, SocketError } from '../../api/socket.ts'
 import { createPluginApp, type TimedCall } from '../../driver/plugin/server.ts'
 import { directoryOf } from '../runtime/scope.ts'
+import { post, send } from '../socket-request.ts'
 import { eventually } from '../wait.ts'
-import { contextOf, dockerId, networkBody, post, send, startAgent } from './agent.ts'
+import { contextOf, dockerId, networkBody, startAgent } from './agent.ts'
 
 const network = networkBody({ id: dockerId(1), subnet: '10.1.0.0/24' })
 

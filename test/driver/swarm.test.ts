@@ -7,7 +7,8 @@ import { isDriver } from '../../driver/engine/docker.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import { findDifferences } from '../../driver/reconcile/diff.ts'
 import { allocateNetwork, lenientSwarmCalls, swarmCalls } from '../../driver/swarm/swarm.ts'
-import { contextOf, dockerId, type MemoryContext, post, startAgent } from './agent.ts'
+import { post } from '../socket-request.ts'
+import { contextOf, dockerId, type MemoryContext, startAgent } from './agent.ts'
 
 /** The AllocateNetwork body that Docker 20.10 sends on the leader. */
 const allocation = {

@@ -6,8 +6,9 @@
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, openSync, readFileSync } from 'node:fs'
-import { dockerId, endpointBody, joinBody, networkBody, post, send } from '../driver/agent.ts'
+import { dockerId, endpointBody, joinBody, networkBody } from '../driver/agent.ts'
 import { cli, main } from '../lab/bundle.ts'
+import { post, send } from '../socket-request.ts'
 import { waitFor } from '../wait.ts'
 
 const limits = { startMs: 90_000, joinTries: 4 } as const

@@ -7,7 +7,7 @@ import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { send } from '../driver/agent.ts'
+import { send } from '../socket-request.ts'
 import { waitFor } from '../wait.ts'
 import { cli, main } from './bundle.ts'
 

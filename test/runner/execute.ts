@@ -6,7 +6,7 @@ import { dirname, join, relative } from 'node:path'
 import { built, project } from '../../packaging/project.ts'
 import { withoutPackageCommands } from '../system-path.ts'
 import { quote } from '../vm/vm.ts'
-import { type Command, isolated } from './isolation.ts'
+import { type Command, isolated, withoutCertificates } from './isolation.ts'
 import { type Job, nameOf } from './job.ts'
 import { isUnit } from './plan.ts'
 import { type Outcome, readTap } from './tap.ts'
@@ -26,7 +26,8 @@ export async function execute(job: Job, env: Environment, log: string): Promise<
   mkdirSync(dirname(log), { recursive: true })
   // A file, unlike a pipe, does not keep the job open when a test leaves a process behind.
   const output = openSync(log, 'w')
-  const inherited: NodeJS.ProcessEnv = { ...process.env, ...variables }
+  const own = job.isOnline ? process.env : withoutCertificates(process.env)
+  const inherited: NodeJS.ProcessEnv = { ...own, ...variables }
   const child = spawn(program, args, {
     cwd: project,
     env: { ...inherited, PATH: withoutPackageCommands(inherited.PATH) },

@@ -17,10 +17,16 @@ export function isolated([program, args]: Command): Command {
   return ['unshare', ['--net', '--mount', ...inside]]
 }
 
+/** Sets aside the machine's additional certificates. Node.js parses them at each start, which triples its duration. */
+export function withoutCertificates(env: NodeJS.ProcessEnv): NodeJS.ProcessEnv {
+  const { NODE_EXTRA_CA_CERTS: certificates, ...others } = env
+  return { TEST_MACHINE_CERTIFICATES: certificates, ...others }
+}
+
 /** The command in this machine's network, for tests of installations that need package registries. */
 export function online([program, args]: Command): Command {
-  const network = process.env.TEST_MACHINE_NETWORK
-  return network === undefined
-    ? [program, args]
-    : ['nsenter', [`--net=${network}`, program, ...args]]
+  const { TEST_MACHINE_NETWORK: network, TEST_MACHINE_CERTIFICATES: certificates } = process.env
+  if (network === undefined) return [program, args]
+  const trust = certificates === undefined ? [] : ['env', `NODE_EXTRA_CA_CERTS=${certificates}`]
+  return ['nsenter', [`--net=${network}`, ...trust, program, ...args]]
 }

@@ -7,12 +7,12 @@
 
 import test from 'ava'
 import type { Status } from '../../../diagnostics/status/status.ts'
-import { post } from '../../driver/agent.ts'
 import { isLong } from '../../effort.ts'
 import { midonetCommand } from '../../lab/bundle.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { type Fault, type Probe, runFault } from '../../lab/hosts/fault-table.ts'
 import { timers } from '../../lab/timers.ts'
+import { post } from '../../socket-request.ts'
 
 const [web, vip] = ['10.1.0.10', '203.0.113.7']
 const connectionLimit = 64

@@ -4,13 +4,14 @@
  */
 import { readFileSync } from 'node:fs'
 import test from 'ava'
-import { dockerId, networkBody, post } from '../../driver/agent.ts'
+import { dockerId, networkBody } from '../../driver/agent.ts'
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import { Engine } from '../../lab/engine.ts'
 import type { EtcdCluster } from '../../lab/etcd/etcd-cluster.ts'
 import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
 import { waitForPasses } from '../../lab/timers.ts'
+import { post } from '../../socket-request.ts'
 import { type Expected, waitFor } from '../../wait.ts'
 
 let etcd: EtcdCluster | undefined

@@ -1,9 +1,9 @@
 /** The Docker API proxy on a real engine: its guide, the comparison with the bridge driver, and streams. */
 import test from 'ava'
-import { send } from '../../driver/agent.ts'
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import { Engine, EngineError, hostAddress, image } from '../../lab/engine.ts'
+import { send } from '../../socket-request.ts'
 import { eventually } from '../../wait.ts'
 import { followGuide, proxySettings, proxySocket, runProxied } from './proxy-machine.ts'
 
