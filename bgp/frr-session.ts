@@ -1,9 +1,9 @@
 /** Parsers for FRR's `show bgp neighbors json` and `show bfd peers json`. */
-import type { BgpSession } from './daemon.ts'
+import { type BgpSession, RoutingDaemonError } from './daemon.ts'
 
 type Json = Readonly<Record<string, unknown>>
 
-/** Returns one session per peer. Malformed input is ignored. */
+/** Returns one session per peer. Unknown fields are ignored. @throws RoutingDaemonError for an answer that is not JSON */
 export function readSessions(neighbors: string, bfd: string): readonly BgpSession[] {
   const bfdStates = new Map(
     list(parse(bfd)).map((peer) => [String(peer.peer), String(peer.status ?? 'unknown')]),
@@ -32,8 +32,8 @@ export function readSessions(neighbors: string, bfd: string): readonly BgpSessio
 function parse(text: string): unknown {
   try {
     return JSON.parse(text)
-  } catch {
-    return undefined
+  } catch (cause) {
+    throw new RoutingDaemonError('NO_ANSWER', `FRR answered ${text.slice(0, 200)}`, { cause })
   }
 }
 

@@ -280,9 +280,10 @@ test('sessions are parsed from the output of FRR, and malformed output is ignore
   const session = { peer: '10.0.1.2', asn: 3, state: 'Established', forMs: 5_000 }
   const whole = { ...session, received: 2, advertised: 1, bfd: 'up', lastReset: 'Admin. shutdown' }
   t.deepEqual(readSessions(neighbors, bfd), [whole])
-  t.deepEqual(readSessions(neighbors, ''), [{ ...whole, bfd: undefined }])
+  t.deepEqual(readSessions(neighbors, '[]'), [{ ...whole, bfd: undefined }])
   fc.assert(fc.property(fc.json(), fc.json(), (a, b) => Array.isArray(readSessions(a, b))))
-  t.deepEqual(readSessions('% no', '% no'), [])
+  t.throws(() => readSessions('% no', bfd), { code: 'NO_ANSWER' }, 'the sessions are unknown')
+  t.throws(() => readSessions(neighbors, ''), { code: 'NO_ANSWER' })
 })
 
 const index1 = 7
