@@ -88,6 +88,8 @@ export function dataOf(host: Engine): string {
 export function installProgram(host: Engine, source: string): void {
   const path = outer(host, `${programDir}/etcd`)
   fs.copyFileSync(source, `${path}.new`)
+  // The downloaded etcd is not executable, and the agent would use that of this machine instead.
+  fs.chmodSync(`${path}.new`, 0o755)
   fs.renameSync(`${path}.new`, path)
 }
 
