@@ -1,8 +1,10 @@
 /** Failures that users commonly report for Docker networks, reproduced on two hosts. */
 import { text } from 'node:stream/consumers'
+import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { type Engine, image } from '../../lab/engine.ts'
+import { assertEchoes, Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
 
 const underlayMtu = 1400
@@ -244,16 +246,19 @@ test.serial('stale ARP: a container is still reached after the agent has restart
   await engine(0).mustDocker('rm', '-f', 'moved')
 })
 
-/** An echo server with one process per connection. */
-const echo = 'exec nc -llp 7000 -e cat'
-
 test.serial('a connection to a VIP survives 15 idle minutes', async (t) => {
   t.timeout(20 * 60_000)
   const idleMs = Number(process.env.MIDONET_IDLE_S ?? 905) * 1000
+  const socketsOf = async (at: number, name: string) => {
+    const sockets = new Sockets(await engine(at).namespaceOf(name))
+    t.teardown(() => sockets.close())
+    return sockets
+  }
   const members: string[] = []
   for (const at of [0, 1]) {
-    await server(at, `shop${7 + at}`, echo)
-    await eventually(t, () => inside(at, `shop${7 + at}`, 'netstat -ltn'), /:7000 /)
+    await engine(at).sleeper(`shop${7 + at}`, 'shop')
+    // The nc of BusyBox has a backlog of 1, so the kernel would reset some of the concurrent connections.
+    await (await socketsOf(at, `shop${7 + at}`)).serve(7000)
     members.push(await engine(at).address(`shop${7 + at}`, 'shop'))
   }
   const words = [
@@ -268,11 +273,13 @@ test.serial('a connection to a VIP survives 15 idle minutes', async (t) => {
   const made = await engine(0).midonet('cli', ...words.flatMap((line) => ['-e', line]))
   t.is(made.code, 0, made.stderr)
   // Some connections reach the local member, and some the remote one.
-  const talks = Array.from({ length: 12 }, (_, number) => ({ at: number % 2, number }))
-  const script = `(echo one; sleep ${idleMs / 1000}; echo two; sleep 5) | nc 10.99.0.1 80`
-  const received = await Promise.all(talks.map(({ at }) => inside(at, `shop${at}`, script)))
-  for (const [index, text] of received.entries())
-    t.is(text, 'one\ntwo\n', JSON.stringify(talks[index]))
+  const clients = [await socketsOf(0, 'shop0'), await socketsOf(1, 'shop1')]
+  const talks = await Promise.all(
+    clients.flatMap((client) => Array.from({ length: 6 }, () => client.connect('10.99.0.1', 80))),
+  )
+  await assertEchoes(t, talks)
+  await sleep(idleMs)
+  await assertEchoes(t, talks)
   const removed = await engine(0).midonet('cli', '-e', 'load-balancer idle delete')
   t.is(removed.code, 0, removed.stderr)
   for (const at of [0, 1]) await engine(at).mustDocker('rm', '-f', `shop${7 + at}`)
