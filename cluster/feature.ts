@@ -12,6 +12,7 @@ import { hostCommands } from './hosts/commands.ts'
 import { followHostState } from './hosts/host-state.ts'
 import type { Member } from './member.ts'
 import type { ClusterMonitor, ClusterSummary } from './monitor.ts'
+import { whenStoreResponds } from './patience.ts'
 import { followSwarmPort } from './tunnel-port.ts'
 
 /** The parts of the agent that the feature uses. */
@@ -32,7 +33,7 @@ export async function startCluster(
   followSwarmPort(scope, core)
   const { monitor, rollout } = member === undefined ? {} : await startMember(scope, core, member)
   const encrypt = async () =>
-    rollout?.begin() ??
+    (rollout && whenStoreResponds(store, () => rollout.begin())) ??
     refuse(
       'this host is not in a cluster that MidoNet manages; midonet cluster init creates an encrypted one. ' +
         'With your own etcd, use the setting MIDONET_ENCRYPT',

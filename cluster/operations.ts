@@ -15,6 +15,7 @@ import { hasTwinAt } from './identity/twin.ts'
 import type { Member } from './member.ts'
 import { publicAddressOf } from './membership.ts'
 import { disown, moveOut } from './move.ts'
+import { whenStoreResponds } from './patience.ts'
 import { recover, restore, rotate } from './recovery/recovery.ts'
 import { put } from './registry.ts'
 import { describeCluster } from './status.ts'
@@ -56,7 +57,9 @@ export async function operate(
     )
   switch (request.operation) {
     case 'backup':
-      return { text: await createBackup(host, member.membership, store) }
+      return {
+        text: await whenStoreResponds(store, () => createBackup(host, member.membership, store)),
+      }
     case 'recover':
       return recover(member, report).then(done)
     case 'rotate':
@@ -68,17 +71,23 @@ export async function operate(
     case 'reconnect':
       return reconnect(member, report).then(done)
     case 'leave':
-      return leave(member, request.force, report).then(done)
+      return leave({ member, store, report }, request.force).then(done)
     case 'replace-voter':
       return replaceVoter(member, request.host, report).then(done)
     case 'voters':
-      await withEtcd(host, member.membership, (client) =>
-        client.txn([], [put('setting', { id: 'voters', value: request.count })]),
-      )
-      return {}
+      return whenStoreResponds(store, () => setVoters(member, request.count)).then(done)
     default:
-      return manageTokens(member, request)
+      return whenStoreResponds(store, () => manageTokens(member, request))
   }
+}
+
+async function setVoters(
+  { host, membership }: Member,
+  count: RequestOf<'voters'>['count'],
+): Promise<void> {
+  await withEtcd(host, membership, (client) =>
+    client.txn([], [put('setting', { id: 'voters', value: count })]),
+  )
 }
 
 function done(): ClusterResult {
@@ -106,7 +115,7 @@ async function join(
       refuse('this host belongs to another cluster; run midonet cluster leave first')
     await greet(host, token, report)
     report('this host is the only one in its cluster, and leaves that first')
-    await leave(member, false, report)
+    await leave({ member, store, report }, false)
     return { repeats: true }
   } else if (member.isRemoved)
     refuse('this host was removed from the cluster; run midonet cluster leave first')
@@ -121,11 +130,14 @@ function refuseElsewhere({ membership }: Member): never {
   )
 }
 
-async function leave(member: Member, force: boolean, report: Report): Promise<void> {
+async function leave(
+  { member, store, report }: { member: Member; store: Store; report: Report },
+  force: boolean,
+): Promise<void> {
   const { host } = member
   if (!member.presence.isConfirmed) return await leaveUnconfirmed(member, force)
-  if (!force && !member.isRemoved) await handOver(member, report)
-  else if (!member.isRemoved && member.store?.problem === undefined)
+  if (!force && !member.isRemoved) await whenStoreResponds(store, () => handOver(member, report))
+  else if (!member.isRemoved && store.problem === undefined)
     // A host that leaves keeps its token, unlike one that is removed.
     await member.announce('leaving').catch((error) => {
       if (!(error instanceof StoreError)) throw error

@@ -3,6 +3,7 @@ import { ApiError } from '../../api/error.ts'
 import type { HostCommands } from '../../api/hosts.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
 import type { MemberView } from '../host.ts'
+import { whenStoreResponds } from '../patience.ts'
 import { type HostRemoval, removeHost } from './removal.ts'
 
 /** The outcome of a removal from a cluster that MidoNet manages. */
@@ -38,12 +39,14 @@ export function hostCommands(store: Store, hostId: string, member?: MemberView):
         isSeated ||
         (ledger?.hosts.some((candidate) => candidate.id === host.id && candidate.hadKey) ?? true)
       const { requestAmendment } = await import('../access/amendment.js')
-      let tokens: readonly string[] = []
+      const tokens: string[] = []
       const expel = async () => {
         const ended = await requestAmendment(member, { kind: 'expel', host: host.id })
-        tokens = ended.map(({ id }) => id)
+        tokens.push(...ended.map(({ id }) => id))
       }
-      const removal = await removeHost(store, host.id, { force, onMarked: expel })
+      const removal = await whenStoreResponds(store, () =>
+        removeHost(store, host.id, { force, onMarked: expel }),
+      )
       return { ...removal, revokedTokens: tokens, needsRotation: hadKey } satisfies Eviction
     },
     async admit(text) {

@@ -3,8 +3,6 @@
 import type { ClusterRequest } from '../../api/cluster.ts'
 import { writeSecretFile } from '../../files/file.ts'
 import { formatProblem } from '../../problems/index.ts'
-import { retry } from '../../runtime/wait.ts'
-import { StoreError } from '../../topology/error.ts'
 import { ledgerFormat } from '../../topology/host-format.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -29,13 +27,11 @@ import { type ClusterDependencies, issueOwn, type Report } from '../host.ts'
 import type { Member } from '../member.ts'
 import { saveMembership } from '../membership.ts'
 import { using } from '../move.ts'
+import { whenStoreResponds } from '../patience.ts'
 import type { HostRecord } from '../registry.ts'
 import { voterAddresses } from '../roster.ts'
 import { type Content, createGeneration } from './generation.ts'
 import { confirmLostQuorum, ownData, requireNoRefusal, type Standing } from './standing.ts'
-
-/** A rotation usually follows a removal, after which the voters restart their etcd. */
-const etcdRestart = { everyMs: 500, withinMs: 20_000 } as const
 
 /** Restores a backup, on a member or on a single host. @throws ApiError; StoreError */
 export async function restore(
@@ -149,8 +145,7 @@ export async function rotate(member: Member, store: Store, report: Report): Prom
     refuse(
       `only a voter can do this; run the command on ${voterAddresses(membership.roster).join(' or ')}`,
     )
-  const isTransient = (error: unknown) => error instanceof StoreError
-  const names = await retry(host, etcdRestart, isTransient, () => revokeUnlisted(member, store))
+  const names = await whenStoreResponds(store, () => revokeUnlisted(member, store))
   report(`these hosts get a new certificate: ${names.toSorted().join(', ')}`)
   await replaceGeneration(member, { authority: undefined, data })
   report(

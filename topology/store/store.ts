@@ -90,7 +90,7 @@ export interface Store extends Reader {
   ): Promise<{ readonly value: T; readonly revision: Revision }>
 
   /** A dry run of `transact`, which fails in the same way but commits nothing. */
-  check(work: (draft: Draft) => void): Promise<void>
+  check(work: (draft: Draft) => void, options?: Pick<TransactSettings, 'waitMs'>): Promise<void>
 
   /** Delivers each later commit once, in order. Returns a function that stops the watch. */
   watch(listener: (batch: ChangeBatch) => void): () => void

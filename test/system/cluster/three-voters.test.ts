@@ -36,11 +36,27 @@ async function writeUntilLogSnapshot(host: Engine, client: EtcdClient): Promise<
     await Promise.all(Array.from({ length: 100 }, () => canWrite(client)))
 }
 
-test.serial('a rotation waits for a restart of etcd', async (t) => {
-  const host = (await startVoters(t, 1))(1)
-  await mustType(host, `kill -KILL ${await etcdPid(host)}`)
-  await must(host, 'cluster', 'rotate')
-  t.deepEqual(await settle(host, 1, 1), ['h1'])
+test.serial('the commands of a cluster wait for a restart of its only voter', async (t) => {
+  const at = await startVoters(t, 2)
+  const [voter, other] = [at(1), at(2)]
+  const commands = [
+    [voter, 'cluster token'],
+    [other, 'cluster token'],
+    [other, 'cluster token list'],
+    [voter, 'cluster voters 3'],
+    [voter, 'cluster backup /run/backup.json'],
+    [voter, 'host remove --force h2'],
+    [voter, 'cluster rotate'],
+    [voter, 'cluster leave'],
+  ] as const
+  const failures: string[] = []
+  for (const [host, command] of commands) {
+    await eventually(t, async () => (await clusterOf(host))?.hasQuorum, true)
+    await mustType(voter, `kill -KILL ${await etcdPid(voter)}`)
+    const { code, stderr } = await host.midonet(...command.split(' '))
+    if (code !== 0) failures.push(`${command}: ${stderr}`)
+  }
+  t.deepEqual(failures, [])
 })
 
 // The etcd of Debian 12 discards the log's last entry in a recovery, although its database has that change.

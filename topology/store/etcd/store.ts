@@ -190,8 +190,9 @@ export class EtcdStore implements Store {
     return this.#persist(waitMs, (left) => this.#queue.transact(work, { ...options, waitMs: left }))
   }
 
-  check(work: (draft: Draft) => void): Promise<void> {
-    return this.#transactions.check(work)
+  check(work: (draft: Draft) => void, options?: Pick<TransactSettings, 'waitMs'>): Promise<void> {
+    const check = () => this.#transactions.check(work)
+    return options?.waitMs === undefined ? check() : this.#persist(options.waitMs, check)
   }
 
   watch(listener: (batch: ChangeBatch) => void): () => void {
