@@ -83,8 +83,13 @@ export async function describeVerdict(
 /** Adds the second list to a denial. The denial remains true without it, if the client or the worker has gone. */
 async function withBothLists(
   dependencies: TraceDependencies,
-  { client, server, port: dstPort, protocol: number }: Connection,
-  failure: Extract<PathFailure, { cause: DenyReason }>,
+  {
+    client,
+    server,
+    port: dstPort,
+    protocol: number,
+  }: Pick<Connection, 'client' | 'server' | 'port' | 'protocol'>,
+  failure: PathFailure,
 ): Promise<PathFailure> {
   const protocol = number === protoIcmpv6 ? 'icmp' : protocolName(number)
   // Aggregated records, later fragments and other protocols have no packet to trace.
@@ -142,8 +147,15 @@ export async function describeRoute(
   const { reader, names, peers } = naming
   const { from: port, sent, trip } = route
   const paths = await followFurther(dependencies, route)
-  const failure =
+  const first =
     paths.length === 0 ? findFailure(reader, route) : commonFailure(paths, sent.protocol)
+  const request = {
+    client: { port, address: sent.src },
+    server: { port: '', address: sent.dst },
+    protocol: sent.protocol,
+    port: sent.dstPort,
+  }
+  const failure = first && (await withBothLists(dependencies, request, first))
   const legs = paths[0]?.legs ?? []
   const laterLegs = legs.slice(1).filter((leg) => leg.kind === 'port')
   const vip = [trip, ...laterLegs.map((leg) => leg.trip)].flatMap(
@@ -154,7 +166,7 @@ export async function describeRoute(
     ? { dst: vip.address, dstPort: vip.port || portAt(vip, sent) }
     : (trip.received ?? sent)
   const { dst, dstPort } = reader.get('uplink', port) === undefined ? sent : server
-  const from = { port, address: sent.src }
+  const from = request.client
   const { receiver } = laterLegs.at(-1)?.trip ?? trip
   const end = legs.findLast((leg) => leg.kind === 'host')?.trace.outcome.kind
   const to = { port: reader.get('uplink', receiver) ? '' : (receiver ?? ''), address: dst }
