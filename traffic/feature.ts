@@ -26,5 +26,5 @@ export function startTraffic(
   }
   const deniedLookups = new LookupMonitor(scope, lookups.queries, { searchOf, peersOf })
   const stream = new TrafficStream(scope, forwarding.traffic, recent)
-  return { deniedLookups, stream, traffic: new TrafficReader(forwarding) }
+  return { deniedLookups, stream, traffic: new TrafficReader(forwarding, scope.clock) }
 }

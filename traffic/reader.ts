@@ -1,18 +1,27 @@
 /** The reading of the connections that the forwarder has not reported by itself yet. */
 import type { WorkerSupervisor } from '../core/worker/supervisor.ts'
-import { limits as trafficLimits } from '../forwarder/observe/traffic.ts'
+import type { Clock } from '../runtime/clock.ts'
 
-/** The number of times that one query reads the datapath's backlog of new connections. */
-const readsMax = 128
+/** The limits of one query. A flood makes each read slow, so their number alone does not bound the time. */
+export const limits = {
+  /** The number of times that it reads the datapath's backlog of new connections. */
+  reads: 128,
+  /** The time for the backlog of all ports, if the result can show a gap. The API must respond within 14 s. */
+  backlogMs: 10_000,
+  /** The time for the backlog of a port whose record is already incomplete. */
+  incompleteMs: 1_000,
+} as const
 
 type Forwarding = Pick<WorkerSupervisor, 'call' | 'traffic'>
 
 /** Has the worker send its reports, which precede the result of each call. */
 export class TrafficReader {
   readonly #forwarding: Forwarding
+  readonly #clock: Pick<Clock, 'now'>
   readonly #queues: (() => Promise<void>)[] = []
 
-  constructor(forwarding: Forwarding) {
+  constructor(forwarding: Forwarding, clock: Pick<Clock, 'now'>) {
+    this.#clock = clock
     this.#forwarding = forwarding
   }
 
@@ -22,8 +31,9 @@ export class TrafficReader {
   }
 
   /** Reads the backlog, and returns whether that has ended. @throws ForwardingError */
-  async read(): Promise<boolean> {
-    for (let reads = 1; reads <= readsMax; reads++) {
+  async read(withinMs = Number.POSITIVE_INFINITY): Promise<boolean> {
+    const endMs = this.#clock.now() + withinMs
+    for (let reads = 1; reads <= limits.reads && this.#clock.now() < endMs; reads++) {
       const hasMore = await this.#forwarding.call('traffic', undefined)
       await Promise.all(this.#queues.map((settled) => settled()))
       if (!hasMore) return true
@@ -33,16 +43,17 @@ export class TrafficReader {
 
   /** Reads the traffic of some ports, without waiting for the backlog of others. @throws ForwardingError */
   async readPorts(ports: readonly string[]): Promise<void> {
+    const endMs = this.#clock.now() + limits.incompleteMs
     const incomplete = new Set<string>()
     const stop = this.#forwarding.traffic.watch(({ losses }) => {
       for (const { port } of losses) incomplete.add(port)
     })
     try {
       let remaining = ports
-      for (let reads = 1; reads <= readsMax && remaining.length > 0; reads++) {
+      for (let reads = 1; reads <= limits.reads && remaining.length > 0; reads++) {
         if (!(await this.#forwarding.call('traffic', remaining))) return
         // The backlog of a flooding port never ends, and its report already says that it is incomplete.
-        if (reads >= trafficLimits.finalSteps)
+        if (this.#clock.now() >= endMs)
           remaining = remaining.filter((port) => !incomplete.has(port))
       }
     } finally {

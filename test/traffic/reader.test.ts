@@ -1,31 +1,46 @@
-/** The number of reads for which a report waits. Under a flood, each waits for a round of the worker. */
+/** The time for which a query reads the backlog. Under a flood, each read waits for a round of the worker. */
 import test from 'ava'
-import { limits } from '../../forwarder/observe/traffic.ts'
+import { limits as apiLimits } from '../../api/routes.ts'
 import { Emitter } from '../../runtime/emitter.ts'
-import { TrafficReader } from '../../traffic/reader.ts'
+import { limits, TrafficReader } from '../../traffic/reader.ts'
 
-const backlogReads = 3 * limits.finalSteps
+const backlogReads = 48
+/** The duration of a read on a host that is short of CPU time. */
+const readMs = 900
 
-/** Returns the reads of each port. The port `noisy` floods, and every other has a long backlog. */
-async function readsOf(ports: readonly string[]): Promise<number[]> {
+/** The port `noisy` floods, and every other has a long backlog. */
+function openFlood() {
   const read: string[] = []
   const countOf = (port: string) => read.filter((queried) => queried === port).length
   const traffic = new Emitter()
-  async function call(_: string, asked: readonly string[]) {
+  let nowMs = 0
+  const clock = { now: () => nowMs }
+  async function call(_: string, asked: readonly string[] = ['noisy']) {
+    nowMs += readMs
     read.push(...asked)
     traffic.emit({ losses: [{ port: 'noisy' }] } as never)
     return asked.some((port) => port === 'noisy' || countOf(port) < backlogReads)
   }
-  const reader = new TrafficReader({ call, traffic } as never)
-  await reader.readPorts(ports)
-  return ports.map(countOf)
+  return { reader: new TrafficReader({ call, traffic } as never, clock), clock, countOf }
 }
 
 test('the report of a flooding container does not wait for the end of its backlog', async (t) => {
-  t.deepEqual(await readsOf(['noisy']), [limits.finalSteps])
+  const { reader, clock } = openFlood()
+  await reader.readPorts(['noisy'])
+  t.true(clock.now() <= limits.incompleteMs + readMs)
 })
 
 test('a port without losses is read completely beside a flood', async (t) => {
-  t.deepEqual(await readsOf(['quiet']), [backlogReads])
-  t.deepEqual(await readsOf(['noisy', 'quiet']), [limits.finalSteps, backlogReads])
+  for (const ports of [['quiet'], ['noisy', 'quiet']]) {
+    const { reader, countOf } = openFlood()
+    await reader.readPorts(ports)
+    t.is(countOf('quiet'), backlogReads)
+    t.true(countOf('noisy') <= 2)
+  }
+})
+
+test('a query for all ports says before its timeout that the backlog has not ended', async (t) => {
+  const { reader, clock } = openFlood()
+  t.false(await reader.read(limits.backlogMs))
+  t.true(clock.now() < apiLimits.responseMs)
 })

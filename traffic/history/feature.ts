@@ -8,6 +8,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
 import { quickDependencies, type TraceCore } from '../../trace/dependencies.ts'
 import type { TrafficFeature } from '../feature.ts'
+import { limits as readerLimits } from '../reader.ts'
 import { acrossHosts } from './all-hosts.ts'
 import { FlowLog } from './log.ts'
 import { TrafficRecord } from './record.ts'
@@ -45,7 +46,7 @@ export function startFlows(
   traffic.waitFor(() => record.settled())
   scope.onClose(() => record.addLookups(deniedLookups.takePending()))
   const list: FlowsFeature['list'] = async (filter) => {
-    const isRead = await traffic.read()
+    const isRead = await traffic.read(readerLimits.backlogMs)
     deniedLookups.flush()
     const flows = await record.list(filter)
     const gaps =
