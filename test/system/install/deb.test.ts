@@ -90,7 +90,7 @@ zpty -n -w z "$(printf "midonet doc\t")"; zpty -r z said "*tor*"; print -r -- $s
   )
 })
 
-test.serial("it has etcd 3.5 with its notice, and that runs on Debian 12", async (t) => {
+test.serial('it has etcd 3.5 with its notice, and that runs on Debian 12', async (t) => {
   t.regex(await sh('/usr/lib/midonet/libexec/*/etcd --version'), /^etcd Version: 3\.5/)
   t.regex(await sh('dpkg -L midonet'), /^\/usr\/share\/doc\/midonet\/notices\/etcd$/m)
 })
