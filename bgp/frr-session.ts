@@ -3,7 +3,7 @@ import { type BgpSession, RoutingDaemonError } from './daemon.ts'
 
 type Json = Readonly<Record<string, unknown>>
 
-/** Returns one session per peer. Unknown fields are ignored. @throws RoutingDaemonError for an answer that is not JSON */
+/** Returns one session per peer. @throws RoutingDaemonError if an answer is not JSON */
 export function readSessions(neighbors: string, bfd: string): readonly BgpSession[] {
   const bfdStates = new Map(
     list(parse(bfd)).map((peer) => [String(peer.peer), String(peer.status ?? 'unknown')]),
