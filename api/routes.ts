@@ -22,13 +22,17 @@ export type Routes = (app: Express) => void
 export const jsonBody = readJsonBodies(limits.bodySizeMax)
 
 /** Waits for the result of a request. @throws ApiError code `TIMEOUT` */
-export function inTime<T>(work: Promise<T>): Promise<T> {
-  return within(limits.responseMs, 'the agent did not respond in time; check its log', work)
+export function inTime<T>(work: Promise<T>, ms: number = limits.responseMs): Promise<T> {
+  return within(ms, 'the agent did not respond in time; check its log', work)
 }
 
 /** Sends the result of `work` as JSON. */
-export async function respond(response: Response, work: Promise<unknown>): Promise<void> {
-  response.json(await inTime(work))
+export async function respond(
+  response: Response,
+  work: Promise<unknown>,
+  ms?: number,
+): Promise<void> {
+  response.json(await inTime(work, ms))
 }
 
 /** Waits until a committed change is applied. A slow or failed datapath is a problem, and not an error. */
