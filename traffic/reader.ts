@@ -31,7 +31,7 @@ export class TrafficReader {
   }
 
   /** Reads the backlog, and returns whether that has ended. @throws ForwardingError */
-  async read(withinMs = Number.POSITIVE_INFINITY): Promise<boolean> {
+  async read(withinMs: number): Promise<boolean> {
     const endMs = this.#clock.now() + withinMs
     for (let reads = 1; reads <= limits.reads && this.#clock.now() < endMs; reads++) {
       const hasMore = await this.#forwarding.call('traffic', undefined)

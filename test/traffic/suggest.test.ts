@@ -119,7 +119,7 @@ async function hostOf(t: ExecutionContext) {
       putNames(draft, id, service)
     }
   })
-  const state = { nowMs: 0, nextId: 0, leaksQueries: false }
+  const state = { nowMs: 0, nextId: 0, leaksQueries: false, hasBacklog: false }
   const settings = new Map<string, ServiceSettings | undefined>()
   const resolved: ResolvedName[] = []
   const lookups = {
@@ -132,7 +132,7 @@ async function hostOf(t: ExecutionContext) {
   const recent = new RecentContainers(store, lookups)
   store.watch(({ changes }) => recent.apply(changes))
   const parts = { hostId: 'h1', lookups, hostAddresses: () => ['44.9.0.1/24'] }
-  const readTraffic = async () => {}
+  const readTraffic = async () => !state.hasBacklog
   const reports = new Reports()
   const root = scopeOf(t)
   const folder = temporaryFolder(t)
@@ -361,6 +361,15 @@ test('a connection waits for the names of its containers, but not forever', asyn
   host.state.nowMs += observerLimits.nameMs
   t.like(await host.suggest(), { isComplete: false, notes: [{ code: 'unnamed' }] })
   t.deepEqual((await host.service('db'))?.ingress, ['app:5432', '10.1.0.5:5432'])
+})
+
+test('a suggestion is incomplete until the backlog of the datapath is read', async (t) => {
+  const host = await hostOf(t)
+  host.connect('2', '3', 5432)
+  host.state.hasBacklog = true
+  t.like(await host.suggest(), { isComplete: false, notes: [{ code: 'waiting' }] })
+  host.state.hasBacklog = false
+  t.like(await host.suggest(), { isComplete: true })
 })
 
 test('a container on another host is a peer, but gets no lists', async (t) => {

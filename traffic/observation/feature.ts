@@ -56,7 +56,7 @@ export function startObservations(
     leaksQueries: () => core.engineDns.leaksQueries(),
     stream,
     folder: join(settings.stateDir, 'observations'),
-    readTraffic: () => traffic.read(),
+    readTraffic: (withinMs) => traffic.read(withinMs),
   })
   const handlers = observationHandlers({
     reader: store,

@@ -76,7 +76,7 @@ function describeMissing(dependencies: ObservationDependencies, name: string): s
     .map(({ host }) => host)
   if (hosts.includes(hostId))
     return observer.isWaiting(name)
-      ? `Docker has not reported the names of the containers on ${name} yet; try again`
+      ? `the agent has not recorded the containers on ${name} yet; try again`
       : `network ${name} is not recorded, because ${observationsMax} others are; end observe mode on one of them`
   if (hosts.length > 0)
     return (

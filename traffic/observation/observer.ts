@@ -45,6 +45,8 @@ export const limits = {
   /** The time for which an event waits for the names of its containers. Docker reports none while it boots. */
   nameMs: 60_000,
   waiting: 4_096,
+  /** The time for reading the datapath's backlog. Another host waits 7 s for the response. */
+  backlogMs: 5_000,
   /** The time for which a stopping agent waits for the forwarder's last reports. */
   finishMs: 1_000,
 } as const
@@ -55,8 +57,8 @@ export interface ObserverDependencies extends SightingDependencies {
   readonly store: Store
   readonly lookups: Pick<Lookups, 'queries'>
   readonly stream: Source<TrafficEvents>
-  /** Emits the forwarder's pending traffic on the stream. */
-  readonly readTraffic: () => Promise<unknown>
+  /** Emits the forwarder's pending traffic on the stream, and returns whether that was all of it. */
+  readonly readTraffic: (withinMs: number) => Promise<boolean>
   /** Returns whether a container with an egress list needs a DNS server even on an internal network. */
   readonly leaksQueries: () => boolean
   /** Returns the project of a network and its key there, if its labels name them. Never rejects. */
@@ -87,6 +89,7 @@ export class Observer {
   readonly #checkLoop: Loop
   readonly #saveLoop: Loop
   #hasNews = false
+  #hasBacklog = false
 
   constructor(scope: Scope, dependencies: ObserverDependencies) {
     const { store, lookups, stream } = dependencies
@@ -133,15 +136,16 @@ export class Observer {
 
   /** Brings the observations up to date with the datapath. Rejects if the forwarding worker is not running. */
   async update(): Promise<void> {
-    await this.#dependencies.readTraffic()
+    this.#hasBacklog = !(await this.#dependencies.readTraffic(limits.backlogMs))
     this.#retry()
     this.#countTime()
-    this.#hasNews = this.#present.size > 0
+    this.#hasNews = this.#present.size > 0 || this.#hasBacklog
     this.observations.save()
   }
 
-  /** Returns whether events of a network still wait for the names of containers. */
+  /** Returns whether events of a network may still be in the datapath, or wait for the names of containers. */
   isWaiting(network: string): boolean {
+    if (this.#hasBacklog) return true
     return [...this.#waiting.values()].some(({ event }) =>
       [network, undefined].includes(this.#networkName(event.endpoint)),
     )

@@ -22,7 +22,7 @@ export interface Circumstances {
   /** If all hosts were asked, those that have a record, and a note for each that should have one. */
   readonly hosts?: readonly string[]
   readonly missing?: readonly PolicyNote[]
-  /** Whether connections still wait for the names of their containers. */
+  /** Whether connections are still in the datapath's backlog, or wait for the names of their containers. */
   readonly isWaiting: boolean
 }
 
@@ -63,7 +63,11 @@ export function suggestionOf(
   const losses = [
     ...missing,
     ...[...observation.losses].map((code) => ({ code, message: lossTexts[code] })),
-    ...noteIf(around.isWaiting, 'waiting', 'Docker has not reported some names yet. Try again.'),
+    ...noteIf(
+      around.isWaiting,
+      'waiting',
+      'The latest connections are not recorded yet. Try again.',
+    ),
   ]
   const scope = `This covers only the containers on ${around.host}. Add --all to cover all hosts.`
   const others = `Further containers run on ${elsewhere.join(', ')}, and only --all includes their traffic.`
