@@ -59,6 +59,20 @@ export function conflictOf(
   return versionConflict(version, readStoredCluster(data), voters)
 }
 
+/** Returns why etcd has ended, from what it has logged since its start. */
+export function describeExit(log: string): string {
+  const lines = log.trim().split('\n')
+  // A stack trace follows the message of a panic.
+  const isFatal = (line: string) => /^(panic|fatal error):|"level":"(fatal|panic)"/.test(line)
+  const line = lines.findLast(isFatal) ?? lines.at(-1) ?? ''
+  const fields = [...line.matchAll(/"(?:msg|error)":"((?:[^"\\]|\\.)*)"/g)].map(([, text]) => text)
+  const message = (fields.join(': ') || line).slice(0, 300) || 'no message'
+  // etcd also exits after some warnings, such as that of an invalid flag.
+  return /"level":"(info|warn)"/.test(line)
+    ? `it may have been killed, because its last message is not an error (${message})`
+    : message
+}
+
 /** Starts, finds and stops the process. */
 export class EtcdProcess {
   readonly #files: ClusterFiles
@@ -84,14 +98,7 @@ export class EtcdProcess {
   /** The message with which etcd has ended, and the place of its log. */
   get failure(): string {
     const log = fs.existsSync(this.#logFile) ? fs.readFileSync(this.#logFile) : Buffer.alloc(0)
-    const lines = log.subarray(this.#logStart).toString().trim().split('\n')
-    // A stack trace follows the message of a panic.
-    const isFatal = (line: string) => /^(panic|fatal error):|"level":"(fatal|panic)"/.test(line)
-    const line = lines.findLast(isFatal) ?? lines.at(-1) ?? ''
-    const fields = [...line.matchAll(/"(?:msg|error)":"((?:[^"\\]|\\.)*)"/g)].map(
-      ([, text]) => text,
-    )
-    return `${(fields.join(': ') || line).slice(0, 300) || 'no message'}; see ${this.#logFile}`
+    return `${describeExit(log.subarray(this.#logStart).toString())}; see ${this.#logFile}`
   }
 
   /** Returns the data directory of a seat. */

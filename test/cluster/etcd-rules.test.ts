@@ -10,6 +10,7 @@ import { findAccount } from '../../cluster/etcd/account.ts'
 import { lookUpEtcd } from '../../cluster/etcd/binary.ts'
 import { blamesData } from '../../cluster/etcd/corruption.ts'
 import { readStoredCluster } from '../../cluster/etcd/database.ts'
+import { describeExit } from '../../cluster/etcd/process.ts'
 import { saveRevocationList } from '../../cluster/etcd/revocation.ts'
 import { versionConflict } from '../../cluster/etcd/version.ts'
 import { obstacleOf } from '../../packaging/etcd.ts'
@@ -87,6 +88,16 @@ test('a full disk or a port in use does not count as damaged data', (t) => {
   t.true(blamesData(`discovery failed: walpb: crc mismatch${log}`))
   t.false(blamesData(`failed to open database: no space left on device${log}`))
   t.false(blamesData(`discovery failed: listen tcp: bind: address already in use${log}`))
+})
+
+test('the last warning of a killed etcd is not presented as the cause', (t) => {
+  const warning = '{"level":"warn","msg":"apply request took too long"}\n'
+  const fatal = '{"level":"fatal","msg":"discovery failed","error":"walpb: crc mismatch"}\n'
+  t.regex(describeExit(warning), /^it may have been killed.*took too long/)
+  t.false(blamesData(describeExit(warning)))
+  t.is(describeExit(`${fatal}${warning}`), 'discovery failed: walpb: crc mismatch')
+  t.is(describeExit(`${warning}panic: page 3\ngoroutine 1\n`), 'panic: page 3')
+  t.is(describeExit(''), 'no message')
 })
 
 test('the packages bundle only a release of 3.5 that repairs the learners', (t) => {
