@@ -213,11 +213,13 @@ export class ConnectionTable implements Connections {
 
   #countOf(zone: number, which: ConnectionCount): number {
     let count = 0
-    for (const connection of this.list())
+    const nowMs = this.#now()
+    for (const entry of new Set(this.#connections.values()))
       if (
-        (connection.owner ?? connection.zone) === zone &&
-        isCounted(connection.flags) &&
-        countFor(connection) === which
+        (entry.owner ?? entry.zone) === zone &&
+        entry.expiresMs >= nowMs &&
+        isCounted(entry.flags) &&
+        countFor(entry) === which
       )
         count++
     return count
