@@ -42,7 +42,12 @@ if [ -n "$2" ]; then
   # Docker gives them to managed plugins.
   for file in hosts resolv.conf; do [ -e $2/etc/$file ] || touch $2/etc/$file; done
   mkdir -p $2/before
-  printf '#!/bin/sh\nexec chroot %s /usr/bin/docker "$@"\n' $2 >$dir/run-docker
+  # Only root can change its root folder, so other users run the client with the libraries of its release.
+  mkdir /run/client
+  mount --bind $2/usr /run/client
+  libraries=$(echo /run/client/lib/*-linux-gnu)
+  printf '#!/bin/sh\n[ -w / ] && exec chroot %s /usr/bin/docker "$@"\n' $2 >$dir/run-docker
+  printf 'exec %s --library-path %s /run/client/bin/docker "$@"\n' $libraries/ld-linux* $libraries >>$dir/run-docker
   # The container runtime must not be in a chroot, because containers would escape from it.
   # One mount namespace serves every start of dockerd, because containers outlive it with live-restore.
   holder=$(unshare --mount --propagation unchanged sh -c 'cd $0 && pivot_root . before && cd / &&
