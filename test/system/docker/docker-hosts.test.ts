@@ -257,7 +257,7 @@ test.serial(
     const others = [await guest(t, 1, 'beside', 'shop'), await guest(t, 1, 'routed', 'back')]
     const ends = [others[1], address]
     for (const [index, engine] of engines.entries()) {
-      const last = new RegExp(`src=${ends[1 - index]},dst=${ends[index]},`)
+      const last = new RegExp(`src=${ends[1 - index]},dst=${ends[index]}[,)]`)
       await waitFor('the flow to the other host', () => engine.dpctl('dump-flows'), last)
     }
     for (const engine of engines) await engine.stopAgent('KILL')
