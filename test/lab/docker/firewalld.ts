@@ -17,10 +17,13 @@ export const callLog = '/run/firewall-cmd.log'
 /** If this file exists, the next call that removes an interface is killed, as after a timeout. */
 export const killNextRemoval = '/run/firewall-cmd.kill'
 
+/** The packages are only unpacked. Unless Python may save its bytecode, each call compiles all modules again. */
+const withBytecode = ['env', '-u', 'PYTHONDONTWRITEBYTECODE'] as const
+
 const firewallCmd = (root: string) => `#!/bin/bash
 [[ $* == *--remove-interface* ]] && rm ${killNextRemoval} 2>/dev/null && kill $$
 echo "$$ $*" >>${callLog}
-chroot ${root} /usr/bin/firewall-cmd "$@"; code=$?
+${withBytecode.join(' ')} chroot ${root} /usr/bin/firewall-cmd "$@"; code=$?
 echo "$$ exited with $code after $SECONDS s" >>${callLog}
 exit $code`
 
@@ -47,7 +50,8 @@ export async function startFirewalld(machine: Engine, suite: Suite): Promise<voi
     echo '${bus}' >/run/bus.conf`,
   )
   if (code !== 0) throw new EngineError(`firewalld's folder: ${stderr}`)
-  const daemon = (...words: string[]) => machine.spawn('chroot', root, ...words).stderr?.resume()
+  const daemon = (...words: string[]) =>
+    machine.spawn(...withBytecode, 'chroot', root, ...words).stderr?.resume()
   daemon('/usr/bin/dbus-daemon', '--config-file=/run/bus.conf', '--nofork', '--nopidfile')
   const output = async (command: string, ...args: string[]) => {
     const { stdout, stderr } = await machine.run(command, ...args)
