@@ -15,6 +15,8 @@ const uplinks = { named: uplinkWildcards.iptables, matched: uplinkWildcards.nft 
 
 /** The exit statuses with which firewall-cmd says that an interface has no zone, and that firewalld is stopped. */
 const withoutZone = [2, 252] as const
+/** The exit status for a zone that does not exist. */
+const invalidZone = 112
 
 /** The result of opening firewalld for uplinks. */
 export interface OpenResult {
@@ -27,15 +29,16 @@ export interface OpenResult {
 export async function openFirewalld(run: Run): Promise<OpenResult> {
   const rules = await listRules(run)
   if (rules === undefined || rules.includes(uplinks.matched)) return { changed: false }
-  const zones = await firewallCmd(run, ['--get-zones'])
+  // The first container waits for each call, which takes seconds on a busy host, so the zones are not listed first.
+  const add = `--add-interface=${uplinks.named}`
+  const { code } = await firewallCmd(run, ['--zone=docker', add], [invalidZone])
   // The managed plugin cannot run the host's commands.
-  if (zones.code === undefined)
+  if (code === undefined)
     return {
       changed: false,
       problem: { code: 'firewalld-blocks-egress', interfaces: uplinks.named },
     }
-  const zone = zones.stdout.split(/\s+/).includes('docker') ? 'docker' : 'trusted'
-  await firewallCmd(run, [`--zone=${zone}`, `--add-interface=${uplinks.named}`])
+  if (code === invalidZone) await firewallCmd(run, ['--zone=trusted', add])
   return { changed: true }
 }
 

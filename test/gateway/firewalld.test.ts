@@ -15,7 +15,7 @@ function firewalld(
       return done(membership.zone === undefined ? 'table' : 'iifname "mu*" goto')
     if (zones === undefined) return { ...done(''), code: undefined }
     const words = args.join(' ')
-    if (words === '--get-zones') return done(zones)
+    if (words.startsWith('--zone=docker') && !zones.includes('docker')) return done('', 112)
     if (words.startsWith('--permanent')) return done('', membership.isPermanent === true ? 0 : 2)
     if (words.startsWith('--get-zone-of')) return done(`${membership.zone}\n`)
     commands.push(words)
@@ -28,6 +28,12 @@ test("uplinks are added to the zone of Docker's bridges", async (t) => {
   const { run, commands } = firewalld('block docker public trusted')
   t.deepEqual(await openFirewalld(run), { changed: true })
   t.deepEqual(commands, ['--zone=docker --add-interface=mu+'])
+})
+
+test('uplinks are added to the trusted zone if Docker has none', async (t) => {
+  const { run, commands } = firewalld('public trusted')
+  t.deepEqual(await openFirewalld(run), { changed: true })
+  t.deepEqual(commands, ['--zone=trusted --add-interface=mu+'])
 })
 
 test('uplinks stay in the zone that an administrator chose', async (t) => {
@@ -58,7 +64,7 @@ function failing(run: Run, word: string, result: Partial<CommandResult>): Run {
 
 for (const [change, word, result] of [
   [openFirewalld, 'nft', { signal: 'SIGTERM' }],
-  [openFirewalld, '--get-zones', { code: 36 }],
+  [openFirewalld, '--zone=docker', { code: 36 }],
   [closeFirewalld, 'nft', { signal: 'SIGTERM' }],
   [closeFirewalld, '--permanent', { signal: 'SIGTERM' }],
   [closeFirewalld, 'cmd --get-zone-of', { code: 36 }],
