@@ -80,13 +80,15 @@ export class RecentCalls {
   }
 }
 
+/** The message for a revision that was not applied in time. */
+export const unsettledMessage =
+  "the datapath or the host's firewall did not apply the change in time; see midonet status"
+
 /** Waits until the datapath and the host have applied a revision. @throws DriverError code `TIMEOUT` */
 export function settle(
   { settled }: DriverContext,
   revision: Revision,
   ms: number = limits.settleMs,
 ): Promise<void> {
-  const timeoutMessage =
-    'midonet: the forwarder did not apply the change in time; see midonet status'
-  return within(ms, timeoutMessage, settled(revision))
+  return within(ms, `midonet: ${unsettledMessage}`, settled(revision))
 }

@@ -21,7 +21,7 @@ import { everyAddress, loopback6 } from '../../topology/published.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import type { Revision } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
-import { type DriverContext, settle } from '../context.ts'
+import { type DriverContext, settle, unsettledMessage } from '../context.ts'
 import { within } from '../error.ts'
 import { bindEndpoint, requireNetwork } from '../model/endpoint/endpoint.ts'
 import { linkOf } from '../model/endpoint/link-names.ts'
@@ -427,7 +427,6 @@ async function status(
 ): Promise<CniResponse> {
   const config = readCniConfig(request.config)
   try {
-    const timeoutMessage = 'the forwarder did not apply the change in time; see midonet status'
     const works = async () => {
       if (store.problem !== undefined)
         throw new CniError('unavailable', formatProblem(store.problem))
@@ -436,7 +435,7 @@ async function status(
       checkDefaultPolicy(store, config)
       for (const name of config.securityGroups) requireChain(store, name)
     }
-    await within(limits.statusMs, timeoutMessage, works())
+    await within(limits.statusMs, unsettledMessage, works())
     return {}
   } catch (error) {
     const what = errorMessage(error)

@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { readFailedStart } from '../../container-restart/failed-start.ts'
 import { limits, Starter } from '../../container-restart/starter.ts'
+import { unsettledMessage } from '../../driver/context.ts'
 import { DockerError } from '../../driver/engine/docker.ts'
 import { DriverError, refusalOf } from '../../driver/error.ts'
 import type { TimedCall } from '../../driver/plugin/server.ts'
@@ -86,7 +87,7 @@ test('the message of a failed start shows whether this driver has caused it, and
   const temporary = [
     unreachable,
     refused(new StoreError('RECOVERING', 'the store waits for h2')),
-    refused(new DriverError('TIMEOUT', 'midonet: the forwarder did not apply the change in time')),
+    refused(new DriverError('TIMEOUT', `midonet: ${unsettledMessage}`)),
     `${prefix}Post "http://%2Frun%2Fdocker%2Fplugins%2Fmidonet.sock/NetworkDriver.CreateEndpoint": ${dial}`,
     `Post "http://plugin.moby.localhost/IpamDriver.RequestAddress": ${dial}`,
     `${prefix}failed to get driver: plugin "midonet" not found`,
