@@ -25,7 +25,15 @@ import {
 } from './dns-name.ts'
 import { follow } from './follow.ts'
 import { bypassNotes, choiceNotes, nameNotes } from './notes.ts'
-import { type AtHost, type AtPort, clientPort, denied, type Path, withUnchecked } from './path.ts'
+import {
+  type AtHost,
+  type AtPort,
+  clientPort,
+  denied,
+  type Path,
+  type Unchecked,
+  withUnchecked,
+} from './path.ts'
 import { directionsOf, packetText } from './render.ts'
 import { type Directory, type PathRequest, requestOf } from './request.ts'
 import {
@@ -224,12 +232,14 @@ export function withInfrastructure(reader: Reader, names: Names): Names {
  * can also reach another container, the host or an external network.
  */
 function checkReceiver(reader: Reader, { clients, servers }: PathRequest, path: Path): Path {
-  const { receiver, failure, unchecked, legs } = path
+  const { receiver, failure, legs } = path
   if (servers.length === 0 || servers.some(({ id }) => id === receiver)) return path
   const trip = legs.findLast((leg) => leg.kind === 'port')?.trip
   if (servers.some(({ id }) => id === trip?.receiver || hasReachedPort(trip, id))) return path
+  // The route of another container's reply cannot take the request any further.
+  const unchecked = path.unchecked.filter((part) => !isRouteOf(receiver, part))
   const separate = separateRouters(reader, clients, servers)
-  if (separate !== undefined && !mayBeJoined(path)) return denied(path, separate)
+  if (separate !== undefined && !mayBeJoined({ ...path, unchecked })) return denied(path, separate)
   // The host may route the address to another tenant, which has no such container.
   const harmless = [
     'firewall',
@@ -242,6 +252,11 @@ function checkReceiver(reader: Reader, { clients, servers }: PathRequest, path: 
   if (receiver !== undefined && clients.length > 0)
     return withUnchecked(path, { code: 'other-receiver', port: receiver })
   return denied(path, { code: 'not-routed', network: servers[0]?.network ?? '' })
+}
+
+function isRouteOf(port: string | undefined, part: Unchecked): boolean {
+  const isRoute = part.code === 'container-routes' || part.code === 'container-interface'
+  return isRoute && part.port === port
 }
 
 /** Returns whether a request was denied at the port `id`. */

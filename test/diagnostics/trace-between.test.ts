@@ -104,6 +104,32 @@ test('containers on different routers cannot reach each other', async (t) => {
   )
 })
 
+test('the unknown routes of another container with the same address do not hide a denial', async (t) => {
+  const agent = await startAgent(t)
+  const call = async (name: string, body: object) =>
+    t.is((await agent.call(`NetworkDriver.${name}`, body)).body?.Err, undefined)
+  const shared = { 'org.midonet.router': 'shared' }
+  const isolated = { 'org.midonet.router': 'tenant', 'org.midonet.provider': 'provider' }
+  const known = new Map<string, string>()
+  for (const [n, name, subnet, options] of [
+    [1, 'client', '10.1.0', shared],
+    [2, 'namesake', '10.2.0', shared],
+    [3, 'namesake', '10.3.0', {}],
+    [4, 'server', '10.2.0', isolated],
+  ] as const) {
+    const [id, endpoint] = [dockerId(n), dockerId(10 + n)]
+    await call('CreateNetwork', networkBody({ id, subnet: `${subnet}.0/24`, options }))
+    await call('CreateEndpoint', endpointBody(id, endpoint, `${subnet}.2/24`))
+    await call('Join', { ...joinBody(id, endpoint), SandboxKey: `/var/run/docker/netns/${name}` })
+    known.set(endpoint, name)
+  }
+  const world = worldOf(agent.store, forwarderOf(agent.store))
+  const trace = (to: string) =>
+    traceBetween(world, directoryOf(agent.store, known), { from: 'client', to })
+  t.regex((await trace('namesake')).verdict, /the routes of namesake are not readable/)
+  t.like((await trace('server')).typedVerdict, { cause: { code: 'separate-routers' } })
+})
+
 test('a reject rule is reported like a drop rule', async (t) => {
   const trace = await world(t, (draft) => {
     storeGroup(draft)
