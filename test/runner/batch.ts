@@ -12,7 +12,7 @@ import { type Outcome, withoutFile } from './tap.ts'
 
 interface Task {
   readonly name: string
-  /** The processors of its guest, or 0. */
+  /** The processors of its guest or its soak, or 0. */
   readonly reserved: number
   readonly run: () => Promise<Outcome>
 }

@@ -29,7 +29,7 @@ export interface Job {
   readonly env?: Readonly<Record<string, string>>
   /** Runs the job in QEMU. */
   readonly guest?: Guest
-  /** The processors of a guest that the test starts itself. */
+  /** The processors that it reserves without `guest`, for example for a guest that the test starts itself. */
   readonly processors?: number
   /** Loads all files into one process, so that they share fixtures. Their titles must differ. */
   readonly isBundled?: boolean
@@ -58,3 +58,9 @@ export function against(
   }[program]
   return { variant: root, needs: [root, ...moreNeeds], env: { [variable]: cachePathOf(root) } }
 }
+
+/**
+ * The settings of a system test that runs for `SOAK_SECONDS`. It is often idle for a moment, so without a reservation
+ * all of them would start together, and starve each other's agents.
+ */
+export const soak = { shards: ['soaks'], processors: 2 / 3 } as const

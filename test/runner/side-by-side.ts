@@ -11,7 +11,7 @@ const limits = {
 
 export interface Schedulable {
   /**
-   * The processors of its guest, or 0. Guests never share a processor: their programs have timeouts,
+   * The processors of its guest or its soak, or 0. Guests never share a processor: their programs have timeouts,
    * and an emulated processor that is descheduled stalls the others.
    */
   readonly reserved: number

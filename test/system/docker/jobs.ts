@@ -1,6 +1,6 @@
 /** The jobs that test the driver on Docker Engines. */
 import { numberedPlugins } from '../../compat/releases.ts'
-import { against, type Job } from '../../runner/job.ts'
+import { against, type Job, soak } from '../../runner/job.ts'
 
 const filesOf = (...names: string[]) => names.map((name) => `system/docker/${name}`)
 
@@ -14,7 +14,7 @@ export const jobs: readonly Job[] = [
   { files: filesOf('user-reports'), shards: ['faults'] },
   { files: filesOf('compose'), shards: ['versions'], needs: ['docker-sid'] },
   { files: filesOf('connections'), shards: ['soaks'] },
-  { files: filesOf('differential'), shards: ['soaks'] },
+  { files: filesOf('differential'), ...soak },
   { files: filesOf('docker-alike'), shards: ['versions'] },
   { files: filesOf('docker-hosts'), shards: ['versions'] },
   // These cases check guarantees of docs/development/guarantees.md.
@@ -76,7 +76,7 @@ export const jobs: readonly Job[] = [
     shards: ['versions'],
     ...against('docker', 'sid'),
   },
-  { files: filesOf('soak'), shards: ['soaks'] },
+  { files: filesOf('soak'), ...soak },
   { files: filesOf('survive'), shards: ['faults'] },
   { ...bundle('docker', 'publish'), shards: ['versions'], ...against('docker', 'trixie') },
   {

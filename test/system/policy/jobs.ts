@@ -1,5 +1,5 @@
 /** The jobs that test network policies on Docker Engines. */
-import { against, type Job } from '../../runner/job.ts'
+import { against, type Job, soak } from '../../runner/job.ts'
 
 const lists = { files: ['system/policy/lists'] }
 const swarm = { name: 'lists-swarm', files: ['system/policy/swarm'] }
@@ -24,8 +24,8 @@ export const jobs: readonly Job[] = [
   },
   { files: ['system/policy/lists-hosts'], shards: ['faults'] },
   { ...history, variant: 'fixed', shards: ['default'] },
-  { ...history, shards: ['soaks'], needs: historyNeeds },
-  { ...history, shards: ['soaks'], ...against('docker', 'sid', historyNeeds) },
+  { ...history, ...soak, needs: historyNeeds },
+  { ...history, ...soak, ...against('docker', 'sid', historyNeeds) },
   { ...labels, shards: ['faults'] },
   { files: ['system/policy/selection'], shards: ['faults'], needs: ['conda-compose'] },
   { files: ['system/policy/lost-options'], shards: ['faults'] },

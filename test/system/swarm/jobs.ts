@@ -1,9 +1,9 @@
 /** The jobs that test Swarms with the managed plugin. */
-import { against, type Job } from '../../runner/job.ts'
+import { against, type Job, soak } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
   { files: ['system/swarm/swarm'], shards: ['default', 'faults'], needs: ['plugin'] },
-  { files: ['system/swarm/swarm-churn'], shards: ['soaks'], needs: ['plugin'] },
+  { files: ['system/swarm/swarm-churn'], ...soak, needs: ['plugin'] },
   { files: ['system/swarm/swarm-cluster'], shards: ['install'], needs: ['plugin'] },
   { files: ['system/swarm/swarm-fault'], shards: ['faults'], needs: ['plugin'] },
   { files: ['system/swarm/swarm-maintenance'], shards: ['faults'], needs: ['plugin'] },
