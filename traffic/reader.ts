@@ -6,8 +6,10 @@ import type { Clock } from '../runtime/clock.ts'
 export const limits = {
   /** The number of times that it reads the datapath's backlog of new connections. */
   reads: 128,
-  /** The time for the backlog of all ports, if the result can show a gap. The API must respond within 14 s. */
+  /** The time after which no further read of the backlog of all ports starts. */
   backlogMs: 10_000,
+  /** The time after which a query responds with what is recorded. The API must respond within 14 s. */
+  responseMs: 12_000,
   /** The time for the backlog of a port whose record is already incomplete. */
   incompleteMs: 1_000,
 } as const

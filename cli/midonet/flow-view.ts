@@ -44,6 +44,8 @@ function gapText({ code, container, host, reason }: FlowGap): string {
   const owner = escapeControls(
     `${container ? ` of ${container}` : ''}${host ? ` on host ${host}` : ''}`,
   )
+  if (code === 'waiting')
+    return `The latest connections${owner} are not recorded yet, because the agent is busy. Try again.`
   return `Some allowed connections${owner} are missing: ${gapTexts[code] ?? code}.`
 }
 

@@ -12,21 +12,23 @@ import { startStatus } from '../../diagnostics/status/feature.ts'
 import { addressFileOf, startDnsProxy } from '../../policy/dns/feature.ts'
 import type { JudgedQuery } from '../../policy/dns/lookups.ts'
 import { Emitter } from '../../runtime/emitter.ts'
-import { Scope } from '../../runtime/scope.ts'
+import { Scope, type ScopeSettings } from '../../runtime/scope.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { startTraces } from '../../trace/feature.ts'
 import { startTraffic } from '../../traffic/feature.ts'
 import { startFlows } from '../../traffic/history/feature.ts'
+import { limits as readerLimits } from '../../traffic/reader.ts'
 import { fill, host } from '../bench/trace.ts'
 import { scopeOf } from '../runtime/scope.ts'
+import { VirtualClock } from '../runtime/virtual-clock.ts'
 import { send } from '../socket-request.ts'
 import { coreOf } from './core.ts'
 
 /** Starts the features on a host whose containers Docker has created, but whose Docker does not respond. */
-async function start(t: ExecutionContext) {
+async function start(t: ExecutionContext, settings: ScopeSettings = {}) {
   const store = await openMemoryStore()
   await fill(store, 100)
-  const root = scopeOf(t)
+  const root = scopeOf(t, settings)
   const core = coreOf(root, store, host)
   const line = ['e1', '44.1.0.1', [], [['api.example.com', Date.now() + 60_000]]]
   writeFileSync(addressFileOf(core.settings), `${JSON.stringify(line)}\n`)
@@ -55,7 +57,7 @@ async function start(t: ExecutionContext) {
   scope.own(await listenOnSocket(socket, createApi({ store, names: core.names, routes })))
   const request = (path: string, body?: object) => send(socket, body ? 'POST' : 'GET', path, body)
   const read = (file: string) => readFileSync(join(core.settings.stateDir, file), 'utf8')
-  return { scope, core, dns, request, read }
+  return { scope, core, dns, flows, request, read }
 }
 
 test('the denied lookups that are pending at shutdown reach the history', async (t) => {
@@ -74,6 +76,18 @@ test('the lookups of a deleted endpoint are kept for late reports', async (t) =>
   })
   t.deepEqual(dns.lookups.resolvedBy('e1'), [])
   t.deepEqual(dns.recent.dnsNames('e1', '44.1.0.1'), ['api.example.com'])
+})
+
+test('flows responds in time with a gap if the forwarder is too busy to report', async (t) => {
+  const clock = new VirtualClock()
+  const { core, flows } = await start(t, { clock })
+  const { call } = core.forwarding
+  core.forwarding.call = () => new Promise(() => {})
+  const lists = Promise.all([flows.list({}), flows.list({ dropped: true })])
+  // Only the queries hang, because the end of the scope waits for its loops.
+  core.forwarding.call = call
+  await clock.advance(readerLimits.responseMs)
+  for (const list of await lists) t.like(list, { isCut: true, gaps: [{ code: 'waiting' }] })
 })
 
 test("only the user's input makes a trace an invalid request", async (t) => {

@@ -73,6 +73,11 @@ async function recordIn(
   })
 }
 
+async function flowsOf(record: TrafficRecord) {
+  await record.settled()
+  return record.list({})
+}
+
 test('denied traffic is reported with its cause, accumulates, and survives an agent restart', async (t) => {
   const stateDir = folder()
   const updates: number[] = []
@@ -86,7 +91,7 @@ test('denied traffic is reported with its cause, accumulates, and survives an ag
     connections: [denial(1, { packets: 3 }), denial(2, { lastMs: Date.now() + 5 })],
   })
   await scope.close()
-  const [latest, first] = await (await recordIn(scopeOf(t), stateDir)).list({})
+  const [latest, first] = await flowsOf(await recordIn(scopeOf(t), stateDir))
   t.like(latest, { port: 1002, packets: 2, protocol: 'tcp' })
   t.like(first, {
     from: '192.0.2.1',
@@ -107,7 +112,7 @@ test('a line waits for the name of a container that is starting', async (t) => {
     gaps: [],
     connections: [denial(1, { client: { port: 'port', address: '10.0.0.9' } })],
   })
-  t.like(await traffic.list({}), [{ from: 'job' }])
+  t.like(await flowsOf(traffic), [{ from: 'job' }])
 })
 
 test('a known path gets the new name of a container', async (t) => {
@@ -129,7 +134,7 @@ test('a known path gets the new name of a container', async (t) => {
   names.set('p2', 'renamed')
   await report()
   t.deepEqual(
-    (await traffic.list({})).map(({ to }) => to),
+    (await flowsOf(traffic)).map(({ to }) => to),
     ['renamed'],
   )
 })
@@ -151,7 +156,7 @@ test('a file without cause codes, as release 472bb45 wrote it, is loaded', async
     last: time,
   }
   writeFileSync(join(stateDir, 'refused-traffic'), `${JSON.stringify(flow)}\n`)
-  t.deepEqual(await (await recordIn(scopeOf(t), stateDir)).list({}), [flow])
+  t.deepEqual(await flowsOf(await recordIn(scopeOf(t), stateDir)), [flow])
 })
 
 test('the number of stored entries is bounded', async (t) => {
@@ -160,7 +165,7 @@ test('the number of stored entries is bounded', async (t) => {
     gaps: [],
     connections: Array.from({ length: limits.kept + 500 }, (_, n) => denial(n)),
   })
-  t.is((await traffic.list({})).length, limits.kept)
+  t.is((await flowsOf(traffic)).length, limits.kept)
 })
 
 test('a connection is logged once, and again each minute', async (t) => {
@@ -241,7 +246,7 @@ test('a verdict from before the clock was set back does not hide the current one
   const lastMs = Date.now() + 3_600_000
   const connections = [denial(1, { ...allowed, lastMs }), denial(1, { lastMs }), denial(1, allowed)]
   traffic.add({ gaps: [], connections })
-  t.like(await traffic.list({}), [{ verdict: 'passed' }])
+  t.like(await flowsOf(traffic), [{ verdict: 'passed' }])
 })
 
 test('a history that cannot be written is a problem until a write succeeds', async (t) => {
@@ -258,7 +263,7 @@ test('a history that cannot be written is a problem until a write succeeds', asy
   rmSync(draft, { recursive: true })
   await clock.advance(recordLimits.deniedWriteMs)
   t.deepEqual(await codesOf(scope), [])
-  t.like(await (await recordIn(scope, stateDir)).list({}), [{ port: 1001 }])
+  t.like(await flowsOf(await recordIn(scope, stateDir)), [{ port: 1001 }])
 })
 
 test('a history that cannot be read is not overwritten', async (t) => {
@@ -288,7 +293,7 @@ test('reports beyond the bound of the queue are reported as lost', async (t) => 
   const traffic = await recordIn(scope, folder())
   for (let n = 0; n < recordLimits.waiting + 5; n++)
     traffic.add({ gaps: [], connections: [denial(n)] })
-  t.is((await traffic.list({})).length, recordLimits.waiting)
+  t.is((await flowsOf(traffic)).length, recordLimits.waiting)
   t.deepEqual(traffic.gaps.list(), [{ code: 'agent-failed' }])
   t.regex(scope.warnings.join('\n'), /^[^\n]*some connections are missing[^\n]*$/)
 })

@@ -6,6 +6,7 @@ import type { Core, Feature } from '../../core/core.ts'
 import type { DnsFeature } from '../../policy/dns/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
+import { orAfter } from '../../runtime/wait.ts'
 import { quickDependencies, type TraceCore } from '../../trace/dependencies.ts'
 import type { TrafficFeature } from '../feature.ts'
 import { limits as readerLimits } from '../reader.ts'
@@ -45,14 +46,21 @@ export function startFlows(
   watch('flows-lookups', deniedLookups.reports, (lookups) => record.addLookups(lookups))
   traffic.waitFor(() => record.settled())
   scope.onClose(() => record.addLookups(deniedLookups.takePending()))
-  const list: FlowsFeature['list'] = async (filter) => {
+  /** Returns whether the whole backlog was read. */
+  const catchUp = async () => {
     const isRead = await traffic.read(readerLimits.backlogMs)
     deniedLookups.flush()
-    const flows = await record.list(filter)
-    const gaps =
-      filter.dropped === true
-        ? []
-        : [...record.gaps.list(), ...(isRead ? [] : [{ code: 'overload' }])]
+    await record.settled()
+    return isRead
+  }
+  const list: FlowsFeature['list'] = async (filter) => {
+    const isRead = await orAfter(readerLimits.responseMs, catchUp(), 'late', scope.clock)
+    const flows = record.list(filter)
+    const ofAllowed = [...record.gaps.list(), ...(isRead === false ? [{ code: 'overload' }] : [])]
+    const gaps = [
+      ...(filter.dropped === true ? [] : ofAllowed),
+      ...(isRead === 'late' ? [{ code: 'waiting' }] : []),
+    ]
     const isCut = gaps.length > 0
     const notes = record.notesOn(filter)
     return { flows, isCut, ...(isCut && { gaps }), ...(notes.length > 0 && { notes }) }

@@ -103,9 +103,8 @@ export class TrafficRecord {
     return this.#queue.take('', async () => {})
   }
 
-  /** Returns the lines that match a filter, after all reports so far. */
-  async list(filter: FlowFilter): Promise<readonly FlowLine[]> {
-    await this.settled()
+  /** Returns the recorded lines that match a filter. */
+  list(filter: FlowFilter): readonly FlowLine[] {
     const containersOf = (name: string) => this.#resolve(name)?.containers ?? []
     return chooseFlows(this.#allowed.list(), this.#denied.list(), filter, containersOf)
   }
