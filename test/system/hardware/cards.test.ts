@@ -88,7 +88,7 @@ test.serial("another user of the tunnel's port is reported, until it has left", 
   await onHost('ip link add flannel up type vxlan id 1 dstport 8472')
   const [zone] = (await hosts.stage(0).ask('GET', '/v1/tunnelZone')) as { id: string }[]
   await hosts.put(['tunnelZone', { id: '', ...zone, udpPort: 8472 }])
-  await eventually(t, problems, /another overlay.*give the tunnel zone a free port/)
+  await eventually(t, problems, /another overlay.*tunnel-zone default set port 7382/)
   await onHost('ip link del flannel')
   await eventually(t, () => ping(hosts, 'a', addressOf(b)), answered)
   t.notRegex(await problems(), /another overlay/)
