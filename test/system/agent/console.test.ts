@@ -496,7 +496,7 @@ test.serial(
           await page.emulateMedia({ colorScheme })
           t.is(await page.evaluate('document.documentElement.scrollWidth'), width, name)
           const violations =
-            'axe.run().then((all) => all.violations.map((one) => [one.id, one.nodes[0].html]))'
+            'axe.run().then((all) => all.violations.map((rule) => [rule.id, rule.nodes[0].html]))'
           await picture(name)
           if (width !== 820) t.deepEqual(await page.evaluate(violations), [], name)
         }

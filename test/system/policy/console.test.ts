@@ -135,7 +135,7 @@ test.serial('no page shows a generated object, and a long name fits a narrow win
     const folder = process.env.PICTURES
     const path = `${folder}/policy-${address.replace(/\W/g, '-')}.png`
     if (folder) await page.screenshot({ path, fullPage: true })
-    const violations = 'axe.run().then((all) => all.violations.map((one) => one.id))'
+    const violations = 'axe.run().then((all) => all.violations.map((rule) => rule.id))'
     t.deepEqual(await page.evaluate(violations), [], address)
   }
   t.deepEqual(thrown, [])
