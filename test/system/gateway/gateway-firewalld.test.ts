@@ -2,7 +2,7 @@
 
 import test from 'ava'
 import type { Run } from '../../../gateway/host/exec.ts'
-import { admitInFirewalld } from '../../../gateway/host/firewalld.ts'
+import { admitInFirewalld, openFirewalld } from '../../../gateway/host/firewalld.ts'
 import { isLong } from '../../effort.ts'
 import { callLog, killNextRemoval, startFirewalld } from '../../lab/docker/firewalld.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
@@ -53,4 +53,11 @@ for (const suite of suites)
     await engine.mustDocker('network', 'rm', 'red')
     await eventually(t, rules, (text) => text.includes('chain') && !text.includes('"mu*"'), 90_000)
     await eventually(t, async () => (await engine.status()).problems, [])
+
+    // A host with Podman has no zone of Docker.
+    await engine.stopAgent()
+    const withoutZone: Run = (command, words) =>
+      engine.run(command, ...words.map((word) => word.replace('=docker', '=absent')))
+    await openFirewalld(withoutZone)
+    t.is((await engine.run('firewall-cmd', '--get-zone-of-interface=mu+')).stdout, 'trusted\n')
   })
