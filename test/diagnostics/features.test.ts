@@ -86,7 +86,7 @@ test('flows responds in time with a gap if the forwarder is too busy to report',
   const lists = Promise.all([flows.list({}), flows.list({ dropped: true })])
   // Only the queries hang, because the end of the scope waits for its loops.
   core.forwarding.call = call
-  await clock.advance(readerLimits.responseMs)
+  await clock.advance(readerLimits.backlogMs)
   for (const list of await lists) t.like(list, { isCut: true, gaps: [{ code: 'waiting' }] })
 })
 

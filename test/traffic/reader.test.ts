@@ -3,6 +3,7 @@ import test from 'ava'
 import { limits as apiLimits } from '../../api/routes.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { limits, TrafficReader } from '../../traffic/reader.ts'
+import { manualClock, VirtualClock } from '../runtime/virtual-clock.ts'
 
 const backlogReads = 48
 /** The duration of a read on a host that is short of CPU time. */
@@ -13,10 +14,9 @@ function openFlood() {
   const read: string[] = []
   const countOf = (port: string) => read.filter((queried) => queried === port).length
   const traffic = new Emitter()
-  let nowMs = 0
-  const clock = { now: () => nowMs }
+  const clock = manualClock(0)
   async function call(_: string, asked: readonly string[] = ['noisy']) {
-    nowMs += readMs
+    clock.ms += readMs
     read.push(...asked)
     traffic.emit({ losses: [{ port: 'noisy' }] } as never)
     return asked.some((port) => port === 'noisy' || countOf(port) < backlogReads)
@@ -41,6 +41,27 @@ test('a port without losses is read completely beside a flood', async (t) => {
 
 test('a query for all ports says before its timeout that the backlog has not ended', async (t) => {
   const { reader, clock } = openFlood()
-  t.false(await reader.read(limits.backlogMs))
+  t.is(await reader.read(limits.backlogMs), 'part')
   t.true(clock.now() < apiLimits.responseMs)
 })
+
+const never = () => new Promise<never>(() => {})
+
+for (const [title, timelyReads, settled, expected] of [
+  ['the first read', 0, async () => {}, 'nothing'],
+  ['a later read', 2, async () => {}, 'part'],
+  ['a watcher', 2, never, 'nothing'],
+] as const)
+  test(`a query ends at its time limit if ${title} stalls`, async (t) => {
+    const clock = new VirtualClock()
+    let reads = 0
+    const call = () => (reads++ < timelyReads ? clock.sleep(readMs).then(() => true) : never())
+    const reader = new TrafficReader({ call } as never, clock)
+    reader.waitFor(settled)
+    let progress: string | undefined
+    void reader.read(limits.backlogMs).then((result) => {
+      progress = result
+    })
+    await clock.until(() => progress !== undefined)
+    t.deepEqual([progress, clock.now()], [expected, limits.backlogMs])
+  })

@@ -6,7 +6,6 @@ import type { Core, Feature } from '../../core/core.ts'
 import type { DnsFeature } from '../../policy/dns/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
-import { orAfter } from '../../runtime/wait.ts'
 import { quickDependencies, type TraceCore } from '../../trace/dependencies.ts'
 import type { TrafficFeature } from '../feature.ts'
 import { limits as readerLimits } from '../reader.ts'
@@ -46,20 +45,17 @@ export function startFlows(
   watch('flows-lookups', deniedLookups.reports, (lookups) => record.addLookups(lookups))
   traffic.waitFor(() => record.settled())
   scope.onClose(() => record.addLookups(deniedLookups.takePending()))
-  /** Returns whether the whole backlog was read. */
-  const catchUp = async () => {
-    const isRead = await traffic.read(readerLimits.backlogMs)
-    deniedLookups.flush()
-    await record.settled()
-    return isRead
-  }
   const list: FlowsFeature['list'] = async (filter) => {
-    const isRead = await orAfter(readerLimits.responseMs, catchUp(), 'late', scope.clock)
+    deniedLookups.flush()
+    const progress = await traffic.read(readerLimits.backlogMs)
     const flows = record.list(filter)
-    const ofAllowed = [...record.gaps.list(), ...(isRead === false ? [{ code: 'overload' }] : [])]
+    const ofAllowed = [
+      ...record.gaps.list(),
+      ...(progress === 'part' ? [{ code: 'overload' }] : []),
+    ]
     const gaps = [
       ...(filter.dropped === true ? [] : ofAllowed),
-      ...(isRead === 'late' ? [{ code: 'waiting' }] : []),
+      ...(progress === 'nothing' ? [{ code: 'waiting' }] : []),
     ]
     const isCut = gaps.length > 0
     const notes = record.notesOn(filter)

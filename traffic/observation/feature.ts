@@ -6,7 +6,6 @@ import { composeNetworkOf } from '../../driver/container/record.ts'
 import { hostAddressesOf } from '../../driver/model/policy/host-peers.ts'
 import type { DnsFeature } from '../../policy/dns/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { orAfter } from '../../runtime/wait.ts'
 import type { TrafficFeature } from '../feature.ts'
 import { observationHandlers } from './handlers.ts'
 import { Observer } from './observer.ts'
@@ -57,8 +56,7 @@ export function startObservations(
     leaksQueries: () => core.engineDns.leaksQueries(),
     stream,
     folder: join(settings.stateDir, 'observations'),
-    // On a starved host, one read can outlast the time for all.
-    readTraffic: (withinMs) => orAfter(withinMs, traffic.read(withinMs), false, scope.clock),
+    readTraffic: async (withinMs) => (await traffic.read(withinMs)) === 'all',
   })
   const handlers = observationHandlers({
     reader: store,
