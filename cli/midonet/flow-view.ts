@@ -145,7 +145,8 @@ export async function followFlows(
   let path = pathOf(filter)
   for (let isQuiet = filter.since === undefined; ; isQuiet = false) {
     const { flows, gaps = [] } = await readFlows(client, path)
-    const texts = gaps.filter(({ host }) => host !== undefined).map(gapText)
+    // The next request gets the lines that are still waiting.
+    const texts = gaps.filter(({ code }) => code !== 'waiting').map(gapText)
     for (const text of texts) if (!missing.includes(text)) console.error(text)
     missing = texts
     const current = new Map(seen.size < seenMax ? seen : [])
