@@ -15,6 +15,18 @@ let hosts: Hosts
 const onHost = async (script: string) => (await hosts.in('1', script)).trim()
 const problems = async () => JSON.stringify(await hosts.stage(0).ask('GET', '/status'))
 
+/** Returns the counters that show whether a card, the kernel's ARP queue or the datapath has lost a packet. */
+async function readCounters(): Promise<string> {
+  const script = 'ip -s -s link; ip neigh; cat /proc/net/stat/arp_cache; nstat -as'
+  const texts: string[] = []
+  for (const at of [0, 1])
+    texts.push(
+      await hosts.in(String(at + 1), script),
+      JSON.stringify(await hosts.stage(at).ask('GET', '/status')),
+    )
+  return texts.join('\n')
+}
+
 test.before(async () => {
   hosts = await Hosts.open({ count: 2 })
   await furnishHosts(hosts, 1450, [a, b])
@@ -52,12 +64,11 @@ ip link set ${link} up; ip route replace ${underlayOf(1 - at)} dev ${link} src $
     ])
       t.regex(offloads, new RegExp(`^${offload}: on`, 'm'))
     for (const address of [addressOf(b), address6Of(b)])
-      for (const bytes of [56, 1_400, 8_000])
-        t.regex(
-          await ping(hosts, 'a', address, { size: bytes }),
-          answered,
-          `${bytes} to ${address}`,
-        )
+      for (const bytes of [56, 1_400, 8_000]) {
+        const output = await ping(hosts, 'a', address, { size: bytes })
+        if (!answered.test(output)) t.log(await readCounters())
+        t.regex(output, answered, `${bytes} to ${address}`)
+      }
     for (const [from, to] of [
       [a, b],
       [b, a],
