@@ -95,7 +95,8 @@ async function attach({ context, network, pool }: Host, id: string): Promise<voi
   const { Address } = await call(context, 'IpamDriver.RequestAddress', asked)
   const body = endpointBody(network, id, String(Address))
   await call(context, 'NetworkDriver.CreateEndpoint', body)
-  await call(context, 'NetworkDriver.Join', joinBody(network, id))
+  const sandbox = { SandboxKey: `/var/run/docker/netns/${id.slice(0, 12)}` }
+  await call(context, 'NetworkDriver.Join', { ...joinBody(network, id), ...sandbox })
 }
 
 async function call(
