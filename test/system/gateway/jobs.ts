@@ -3,7 +3,12 @@ import { against, type Job } from '../../runner/job.ts'
 
 /** The jobs of this folder. */
 export const jobs: readonly Job[] = [
-  { files: ['system/gateway/bgp'], shards: ['default', 'faults'] },
+  {
+    files: ['system/gateway/bgp'],
+    match: ['the walk-through*', 'an advertised*', 'outbound traffic*', '*an uplink goes down'],
+    shards: ['default'],
+  },
+  { files: ['system/gateway/bgp'], shards: ['faults'] },
   { files: ['system/gateway/bgp-hosts'], shards: ['faults'] },
   { files: ['system/gateway/bgp-virtual'], shards: ['faults'] },
   { files: ['system/gateway/forward-policy'], shards: ['default'] },
