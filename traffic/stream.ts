@@ -34,7 +34,7 @@ interface Path {
   readonly isInspected: boolean
   /** Every query reaches the DNS proxy, which has its own verdicts. */
   readonly isToProxy: boolean
-  /** The route, until an event has had it. */
+  /** The route, until an event has had it. Its traces take about 5 kB. */
   route: ConnectionRoute | undefined
 }
 
@@ -111,7 +111,12 @@ export class TrafficStream extends Emitter<TrafficEvents> {
         isToProxy: route.sent.dstPort === dnsPort && proxyAddresses.includes(route.sent.dst),
       })
     const path = this.#paths.get(id)
-    if (path === undefined || path.isToProxy) return undefined
+    if (path === undefined) return undefined
+    if (path.isToProxy) {
+      // No event takes this route, and nearly every container has one.
+      path.route = undefined
+      return undefined
+    }
     const { client, server, port } = path.ends
     const dnsNames = merged ? [] : this.#recent.dnsNames(client.port, server.address)
     const connection = { ...path.ends, ...counts, merged, dnsNames }
