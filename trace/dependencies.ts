@@ -1,7 +1,7 @@
 /** The sources of a trace: the store, the simulator, and the kernel's routes and firewalls. */
 
 import type { Core } from '../core/core.ts'
-import type { RouteDecision, RouteQuery } from '../datapath/link.ts'
+import type { Link, RouteDecision, RouteQuery } from '../datapath/link.ts'
 import { lookUpRoute } from '../datapath/linux/route-lookup.ts'
 import { openLinks } from '../datapath/linux/rtnetlink.ts'
 import { interfaceIndex, SystemCallError } from '../datapath/linux/syscall.ts'
@@ -83,14 +83,15 @@ export function kernelDependencies(core: TraceCore): TraceDependencies {
 
 /**
  * Returns cheaper dependencies for judging recorded traffic. They run no commands, and read a container's routes
- * only if the container has several networks to choose from.
+ * only if the container has several networks to choose from. While Docker starts or stops the container, its
+ * interface is down, and its routes are not those that the traffic has met.
  */
 export function quickDependencies(core: TraceCore): TraceDependencies {
   return {
     ...kernelDependencies(core),
     containerRoute: (endpoint, query) =>
       siblingsOf(core.store, endpoint).length > 0
-        ? routeInContainer(core, endpoint, query)
+        ? routeInContainer(core, endpoint, query, { needsLinkUp: true })
         : undefined,
     firewall: async () => undefined,
   }
@@ -118,6 +119,7 @@ function routeInContainer(
   { store: reader, hostId, sandboxes }: TraceCore,
   endpoint: Endpoint,
   { isInbound, ...query }: ContainerQuery,
+  { needsLinkUp = false } = {},
 ): ContainerRoute | undefined {
   const namespace = namespaceOf(endpoint)
   if (endpoint.host !== hostId || namespace === undefined) return undefined
@@ -127,10 +129,14 @@ function routeInContainer(
   let decision: RouteDecision | undefined
   try {
     decision = sandboxes.enter(namespace, () => {
-      const ingress = nameOfPeer(index)
+      const peer = peerOf(index)
       // The path of a namespace may refer to another one in the agent's own mount or PID namespace.
-      if (ingress === undefined) return undefined
-      return lookUpRoute(isInbound === true ? { ...query, ingress } : query)
+      if (peer === undefined || (needsLinkUp && !peer.up)) return undefined
+      const found = lookUpRoute(isInbound === true ? { ...query, ingress: peer.name } : query)
+      // The interface can also go down during the lookup.
+      const isUsual =
+        found.kind === 'local' || (found.kind === 'unicast' && found.link.index === peer.index)
+      return needsLinkUp && !isUsual && peerOf(index)?.up !== true ? undefined : found
     })
   } catch (error) {
     if (!(error instanceof SystemCallError)) throw error
@@ -145,10 +151,10 @@ function routeInContainer(
     : { kind: 'endpoint', endpoint: via, source }
 }
 
-function nameOfPeer(index: number): string | undefined {
+function peerOf(index: number): Link | undefined {
   const links = openLinks()
   try {
-    return links.list().find(({ kind, peerIndex }) => kind === 'veth' && peerIndex === index)?.name
+    return links.list().find(({ kind, peerIndex }) => kind === 'veth' && peerIndex === index)
   } finally {
     links.close()
   }

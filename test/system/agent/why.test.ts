@@ -5,7 +5,7 @@ import test, { type ExecutionContext } from 'ava'
 import type { FlowLine } from '../../../traffic/history/history.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { timers } from '../../lab/timers.ts'
-import { eventually } from '../../wait.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
 let engine: Engine
 
@@ -243,6 +243,35 @@ test.serial('flows lists the connection of a container that has already exited',
     await midonet('flows', '--since', 'yesterday'),
     /invalid time "yesterday"; use a duration/,
   )
+})
+
+test.serial('flows does not judge a connection by the routes of a stopping server', async (t) => {
+  const create = ['network', 'create', '--driver', 'midonet', '--internal']
+  for (const network of ['left', 'right']) await engine.mustDocker(...create, network)
+  await engine.sleeper('caller', 'left')
+  await engine.sleeper('stopping', 'left')
+  await engine.mustDocker('network', 'connect', 'right', 'stopping')
+  t.teardown(async () => {
+    await engine.mustDocker('rm', '-f', 'caller', 'stopping')
+    await engine.mustDocker('network', 'rm', 'left', 'right')
+  })
+  const address = await engine.address('stopping', 'left')
+  const namespace = await engine.mustDocker('inspect', '-f', '{{.State.Pid}}', 'stopping')
+  const isPreparing = async () => (await engine.status()).forwarding?.forwarder?.isPreparing
+  await waitFor('the prepared flows', isPreparing, false)
+  // The agent reads the connection only when Docker would have begun to remove the interface.
+  await engine.signalAgent('STOP')
+  try {
+    await engine.exec('caller', 'nc', '-w', '1', address, '7')
+    await engine.sh(`nsenter -t ${namespace.trim()} -n ip link set eth0 down`)
+  } finally {
+    await engine.signalAgent('CONT')
+  }
+  t.regex(
+    await midonet('flows', '--to', 'stopping'),
+    /^LAST.*\n\S+ +caller +stopping +tcp 7 +1 +allowed$/,
+  )
+  await expectOutput(t, 'trace caller stopping:7', /^caller can send .* replies are dropped/)
 })
 
 test.serial('health checks are not listed as traffic', async (t) => {
