@@ -21,8 +21,10 @@ test.before(async () => {
 test.after.always('close the machine', async () => {
   await engine?.close()
 })
-test.afterEach.always('show the log of the agent', (t) => {
-  if (!t.passed) t.log(engine?.log('node'))
+test.afterEach.always('show the log and the counters of the agent', async (t) => {
+  if (t.passed) return
+  t.log(engine?.log('node'))
+  t.log((await engine.midonet('status', '--json')).stdout, await engine.sh('ip -s link'))
 })
 
 /** Runs one command of `midonet cli` and returns its output. */
