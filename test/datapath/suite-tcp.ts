@@ -2,7 +2,7 @@
 import type { TestFn } from 'ava'
 import { writeU32 } from '../../packet/bytes.ts'
 import { idleMs, openedBy, provisionalMax } from '../../packet/connection-life.ts'
-import { stayOnOneCpu } from '../lab/datapath/one-cpu.ts'
+import { stayOnOneCpu } from '../lab/datapath/cpu-affinity.ts'
 import { some, type World } from './net.ts'
 import { Peers, type SegmentKind, type Way } from './segment.ts'
 import { CtNet } from './suite-ct.ts'

@@ -38,10 +38,11 @@ export class ConnectionMap implements Connections {
   readonly #now: () => number
 
   /** `now` is the monotonic clock in milliseconds. */
-  constructor({ byName, table }: Maps, now: () => number) {
+  constructor(maps: Maps, now: () => number) {
+    const { byName, table } = maps
     this.#connections = byName.connections
     this.#datagrams = byName.datagrams
-    this.#limits = new ZoneLimits(byName.zones, table, now)
+    this.#limits = new ZoneLimits(maps, now)
     this.#sweep = new Sweep(byName.connections, this.#limits, table, now)
     this.#now = now
   }

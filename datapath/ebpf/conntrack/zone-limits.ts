@@ -7,7 +7,9 @@ import { totalOf } from '../../../packet/connection-life.ts'
 import { DatapathError, type ZoneUse } from '../../datapath.ts'
 import type { Arena } from '../../linux/syscall.ts'
 import type { BpfMap } from '../bpf.ts'
+import { cpuSize, tracking } from '../cpu/layout.ts'
 import { secondBits, table, zone } from '../layout.ts'
+import type { Maps } from '../maps.ts'
 
 /** The time for which a refusal under soft limits is reported. */
 const reportMs = 60_000
@@ -26,12 +28,16 @@ export class ZoneLimits {
   /** The zones whose limit this process has set. */
   readonly #own = new Set<number>()
   readonly #table: Arena
+  readonly #cpus: DataView
+  readonly #cpuCount: number
   readonly #now: () => number
 
   /** `now` is the monotonic clock in milliseconds. */
-  constructor(zones: BpfMap, shared: Arena, now: () => number) {
-    this.#zones = zones
+  constructor({ byName, table: shared, cpus }: Maps, now: () => number) {
+    this.#zones = byName.zones
     this.#table = shared
+    this.#cpus = cpus.view
+    this.#cpuCount = byName.cpus.shape.count
     this.#now = now
   }
 
@@ -110,7 +116,18 @@ export class ZoneLimits {
         const counts = values.words.subarray(at, at + zoneCounts)
         if (counts.some(Boolean)) byZone.set(keys.words[index] ?? 0, counts.slice())
       }
-    return { charged: this.#table.view.getInt32(table.charged, true), byZone }
+    return { charged: this.#readCharged(), byZone }
+  }
+
+  /**
+   * Includes the entries that the CPUs will add with their next batch, which would otherwise count twice. It ignores
+   * those that they will subtract, because an idle CPU would keep the table's count too high.
+   */
+  #readCharged(): number {
+    let charged = this.#table.view.getInt32(table.charged, true)
+    for (let cpu = 0; cpu < this.#cpuCount; cpu++)
+      charged += Math.max(0, this.#cpus.getInt32(cpu * cpuSize + tracking.charged, true))
+    return charged
   }
 
   /** Corrects the counts with those that a sweep has found. `before` is the result of `read` at its start. */

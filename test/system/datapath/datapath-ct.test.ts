@@ -16,7 +16,7 @@ import { testTcp } from '../../datapath/suite-tcp.ts'
 import { tcp, turned, udp } from '../../datapath/suite-track.ts'
 import { isLong, scaled, seed, soakMs } from '../../effort.ts'
 import fc from '../../fast-check.ts'
-import { stayOnOneCpu } from '../../lab/datapath/one-cpu.ts'
+import { cpuChooser, stayOnOneCpu } from '../../lab/datapath/cpu-affinity.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 import { fromHex } from '../../packet/captures.ts'
 
@@ -252,8 +252,11 @@ test.serial('a table that is filled to its limit loses no connection', (t) => {
   const asked = install(net, 0, ',recirc_id(1),ct_state(0x81/0x91)', 'drop')
   const answered = install(net, 1, ',recirc_id(1),ct_state(0x4a/0x5a)', 'drop')
   const packets = [tcp(there, tcpSyn), tcp(turned({ ...there, dst: '10.0.9.9' }), tcpSyn | tcpAck)]
+  const useCpu = cpuChooser(t)
   for (const [port, packet] of packets.entries())
     for (let index = 0; index < count; index++) {
+      // The first CPU keeps part of a batch, which the sweeps must not add to the table's count.
+      if (index <= 4) useCpu(index < 4 ? 1 : 0)
       // Without this sign of an agent, half-open connections would evict each other too.
       if (index % 1_000 === 0) current.connections.sweep()
       writeU32(packet, port === 0 ? 26 : 30, 0x0b00_0000 + index)

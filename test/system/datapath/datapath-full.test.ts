@@ -7,7 +7,7 @@ import { Clients } from '../../datapath/busy-server.ts'
 import { some } from '../../datapath/net.ts'
 import { CtNet } from '../../datapath/suite-ct.ts'
 import { TrackedNet, tcp, turned, udp } from '../../datapath/suite-track.ts'
-import { stayOnOneCpu } from '../../lab/datapath/one-cpu.ts'
+import { stayOnOneCpu } from '../../lab/datapath/cpu-affinity.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 import { openTapWorld } from '../../lab/datapath/tap-world.ts'
 

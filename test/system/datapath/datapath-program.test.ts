@@ -10,7 +10,7 @@ import { Programs, raiseMemoryLimit } from '../../../datapath/ebpf/load.ts'
 import { createMaps } from '../../../datapath/ebpf/maps.ts'
 import { createKey } from '../../../packet/flow-key.ts'
 import { exact } from '../../datapath/net.ts'
-import { stayOnOneCpu } from '../../lab/datapath/one-cpu.ts'
+import { stayOnOneCpu } from '../../lab/datapath/cpu-affinity.ts'
 import { enterFreshNetwork } from '../../lab/datapath/tap-port.ts'
 import { captures, fromHex } from '../../packet/captures.ts'
 
