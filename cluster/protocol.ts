@@ -191,6 +191,8 @@ function post(host: string, call: Call, body: object, { revoked = [], ...credent
     path: `/${call}`,
     agent: false,
     ...credentials,
+    // Node.js would otherwise load the public authorities, which takes a slow host longer than a call may.
+    ca: credentials.ca ?? [],
     rejectUnauthorized: credentials.ca !== undefined || !openCalls.has(call),
     checkServerIdentity(name: string, certificate: PeerCertificate) {
       if (revoked.includes(certificate.serialNumber.toLowerCase()))

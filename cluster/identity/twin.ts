@@ -14,7 +14,7 @@ const answerMs = 2_500
 export async function hasTwinAt(files: ClusterFiles, address: string): Promise<boolean> {
   const { cert, key } = readCredentials(files)
   const isTwin = async (port: number) => {
-    const socket = connect({ host: address, port, cert, key, rejectUnauthorized: false })
+    const socket = connect({ host: address, port, cert, key, ca: [], rejectUnauthorized: false })
     try {
       await once(socket, 'secureConnect', { signal: AbortSignal.timeout(answerMs) })
       // An interface without a carrier keeps its address, and this machine then answers itself.
