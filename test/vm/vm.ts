@@ -24,6 +24,7 @@ import { built, cache, project } from '../../packaging/project.ts'
 import { downloaded } from '../downloads/catalog.ts'
 import { fetchDownloads } from '../downloads/fetch.ts'
 import { type Kernel, kernelIn, type Series } from '../downloads/kernel.ts'
+import { guestSlowness } from '../lab/slowness.ts'
 import { withoutPackageCommands } from '../system-path.ts'
 import { withCards } from './cards.ts'
 import { GuestError } from './error.ts'
@@ -106,6 +107,16 @@ function readIfThere(file: string): string | undefined {
   return existsSync(file) ? readFileSync(file, 'utf8') : undefined
 }
 
+/**
+ * Linux drops a packet whose neighbor has not answered within three seconds. Emulated agents need almost that long for
+ * their first packets. The defaults apply to the new interfaces of all network namespaces.
+ */
+const extendNeighborTimeout = ['ipv4', 'ipv6']
+  .map(
+    (family) => `echo ${3 * guestSlowness} > /proc/sys/net/${family}/neigh/default/mcast_solicit`,
+  )
+  .join('\n')
+
 /** The guest's first process once it has its root. `kernel` is undefined if that root is a system of its own. */
 function bootScript(kernel: Kernel | undefined): string {
   const shell = kernel === undefined ? '/bin/busybox' : busybox()
@@ -122,6 +133,7 @@ ${kernel === undefined ? '' : emptyTmp()}
 mount -t cgroup2 cgroup /sys/fs/cgroup
 mount -t bpf bpf /sys/fs/bpf
 ${shell} modprobe tun
+${extendNeighborTimeout}
 ip link set lo up
 stty -F ${port} raw -echo 115200
 cd ${kernel === undefined ? '/' : quote(project)}
