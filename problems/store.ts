@@ -34,6 +34,6 @@ export const storeProblems = {
     'etcdctl endpoint status -w fields shows the revision. The agents of a managed ' +
     'cluster free the space by themselves while all voters run. Forwarding continues',
   'replica-write-failed': ({ reason }: Failure) =>
-    `the replica on disk cannot be written (${reason}); free up disk space. The agent continues from ` +
+    `the replica on disk cannot be written (${reason}); check the disk's space and speed. The agent continues from ` +
     'memory, but cannot restart without etcd',
 } satisfies Catalog
