@@ -41,7 +41,7 @@ export interface ClusterDependencies extends Required<Lifetime> {
   readonly files: ClusterFiles
   readonly etcd: EtcdProcess
   readonly links: Links
-  readonly client: Pick<DockerClient, 'hasSocket' | 'engine'>
+  readonly client: Pick<DockerClient, 'hasSocket' | 'engine' | 'hasIngress'>
   /** Replaces the agent with a new one, which reads its settings again. The kernel keeps forwarding. */
   restart(handover?: Handover): void
 }

@@ -12,6 +12,7 @@ import { tunnelName } from '../names/interface-name.ts'
 import { tunnelPorts } from '../packet/vxlan.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { onEvent, onStore } from '../runtime/trigger.ts'
+import { poll } from '../runtime/wait.ts'
 import type { TunnelZone } from '../topology/model.ts'
 import type { Draft, Reader } from '../topology/store/store.ts'
 import { encryptedZone, ownTunnelPort, udpPortOf } from '../topology/tunnel.ts'
@@ -51,9 +52,12 @@ export async function checkTunnelPort(
   const port = zone && udpPortOf(zone)
   const swarm = await findSwarm(host, report)
   if (zone === undefined || port === undefined || swarm === undefined) return
-  // A worker does not report the port, but its network `ingress` holds it.
   const isOwn = host.links.find(tunnelName(zone.encapsulation, zone.udpPort)) !== undefined
-  if (swarm.overlayPort === undefined ? !isOwn && isBound(port) : swarm.overlayPort === port)
+  const isTaken =
+    swarm.overlayPort === undefined
+      ? !isOwn && (await isPortOfWorker(host, port, report))
+      : swarm.overlayPort === port
+  if (isTaken)
     refuse(
       `the cluster's tunnels use UDP port ${port}, which the Swarm of this host needs, so nothing was changed; ` +
         `before you join again, go to a host of the cluster, and ${portRemedy(zone)}`,
@@ -93,15 +97,41 @@ export function followSwarmPort(
 }
 
 const recheckMs = 30_000
+const ingressPace = { everyMs: 250, withinMs: 10_000 } as const
 
-/** Returns the engine if it is in a Swarm. The commands of a cluster also work while Docker is stopped. */
+/** A worker does not report the port. Its ingress network holds it, but appears only after the join has returned. */
+async function isPortOfWorker(
+  host: ClusterDependencies,
+  port: number,
+  report: Report,
+): Promise<boolean> {
+  const isKnown = await orWarn(report, () =>
+    poll(host, ingressPace, () => isBound(port) || host.client.hasIngress()).then(Boolean),
+  )
+  if (isKnown === false)
+    report(
+      `warning: cannot check whether the Swarm needs UDP port ${port}, because this node has no ingress network; ` +
+        'compare it with the Data Path Port that docker info shows on a manager',
+    )
+  return isBound(port)
+}
+
+/** Returns the engine if it is in a Swarm. */
 async function findSwarm(
   { client }: ClusterDependencies,
   report: Report,
 ): Promise<DockerEngine | undefined> {
+  const engine = client.hasSocket() ? await orWarn(report, () => client.engine()) : undefined
+  return engine?.swarm === 'none' ? undefined : engine
+}
+
+/** Runs a query of Docker. The commands of a cluster also work while Docker is stopped. */
+async function orWarn<Result>(
+  report: Report,
+  query: () => Promise<Result>,
+): Promise<Result | undefined> {
   try {
-    const engine = client.hasSocket() ? await client.engine() : undefined
-    return engine?.swarm === 'none' ? undefined : engine
+    return await query()
   } catch (error) {
     if (!(error instanceof DockerError)) throw error
     report(

@@ -85,6 +85,14 @@ interface SwarmInfo {
   readonly Error?: string
 }
 
+/** Returns whether this node has set up the Swarm's ingress network, which can have any name. */
+export async function hasIngress(docker: Dockerode): Promise<boolean> {
+  const ingress = (await docker.listNetworks()).find(({ Ingress }) => Ingress)
+  const inspected = ingress && (await unlessGone(docker.getNetwork(ingress.Id).inspect()))
+  // The endpoint has this key only after Join, in which the overlay driver opens its port.
+  return inspected?.Containers?.['ingress-sbox'] !== undefined
+}
+
 /** Returns Docker's response, or undefined if the object does not exist. */
 export async function unlessGone<T>(response: Promise<T>): Promise<T | undefined> {
   try {

@@ -16,6 +16,7 @@ import { type DockerEvents, subscribe } from './docker-events.ts'
 import {
   type DockerEngine,
   type DockerService,
+  hasIngress,
   isGone,
   readEngine,
   servicesReader,
@@ -135,6 +136,8 @@ export interface DockerClient {
   ): Promise<readonly DockerNetwork[]>
   /** Returns the engine's identity. Call it after the request whose result it qualifies. */
   engine(): Promise<DockerEngine>
+  /** Returns whether this node has set up the ingress network of its Swarm. */
+  hasIngress(): Promise<boolean>
   release(): Promise<DockerRelease>
   /** Returns whether the engine has a plugin that may restrict the users of its socket. */
   hasAuthorization(): Promise<boolean>
@@ -212,6 +215,7 @@ export function openDocker(socketPath: string, timeoutMs: number = limits.timeou
     networks: (driver, expected = [], unchanged = []) =>
       readNetworks(docker, query, { driver, expected, unchanged }),
     engine: () => query('its state', () => readEngine(docker, timeoutMs / 2)),
+    hasIngress: () => query('its networks', () => hasIngress(docker)),
     release: () =>
       query('its state', async () => {
         const info: { ServerVersion?: string; DockerRootDir?: string } = await docker.info()

@@ -59,6 +59,7 @@ export class FakeDocker {
       }),
     engine: () => this.#respond('engine', () => this.engine),
     hasAuthorization: () => this.#respond('authorization', () => false),
+    hasIngress: () => this.#respond('ingress', () => true),
     release: () => this.#respond('release', () => ({ version: '28.0.0', rootDir: this.rootDir })),
     containers: () => this.#respond('containers', () => [...this.containers]),
     stopped: () =>

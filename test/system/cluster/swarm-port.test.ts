@@ -24,11 +24,21 @@ test('a cluster leaves the port to Swarm, and names the command that ends a conf
   const conflict = await waitForProblem(manager, 'tunnel-port-of-swarm')
   // A worker would need up to a minute to rejoin the gossip of a restarted manager.
   const secret = await manager.mustDocker('swarm', 'join-token', '-q', 'worker')
-  await worker.mustDocker('swarm', 'join', '--token', secret, `${underlayOf(0)}:2377`)
-  const refusal = await outputOf(worker, 'cluster', 'join', token)
+  // A worker opens the port only after its join has returned. A late manager widens that race.
+  const rule = 'INPUT -p tcp --dport 2377 -j DROP'
+  await manager.sh(`iptables -I ${rule}`)
+  const joining = worker.mustDocker('swarm', 'join', '--token', secret, `${underlayOf(0)}:2377`)
+  await eventually(t, () => worker.mustDocker('info', '-f', '{{.Swarm.LocalNodeState}}'), 'pending')
+  const [refusal] = await Promise.all([
+    outputOf(worker, 'cluster', 'join', token),
+    manager.sh(`sleep 2; iptables -D ${rule}`),
+    joining,
+  ])
   t.regex(refusal, /UDP port 4789, which the Swarm of this host needs, so nothing was changed/)
   for (const message of [conflict, refusal]) await obey(manager, message)
-  t.regex(await mustType(worker, 'midonet cluster join', token), /checked the tunnels/)
+  const joined = await mustType(worker, 'midonet cluster join', token)
+  t.regex(joined, /checked the tunnels/)
+  t.notRegex(joined, /cannot check/)
   await manager.mustDocker('network', 'create', '-d', 'overlay', '--attachable', 'over')
   for (const engine of [manager, worker]) await engine.sleeper('peer', 'over')
   const address = await worker.address('peer', 'over')
