@@ -5,13 +5,14 @@
  */
 
 import { existsSync } from 'node:fs'
-import Dockerode from 'dockerode'
+import type Dockerode from 'dockerode'
 import { jobLabel, jobNameLabel, jobNetworkName, jobOfNetwork } from '../../names/job.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import { canonicalAddress, formatBlock, parseBlock } from '../../topology/cidr.ts'
 import { errorMessage, hasCode } from '../../values/error.ts'
 import { fieldsOf } from '../../values/fields.ts'
 import { within } from '../error.ts'
+import { clientOf } from './docker-connection.ts'
 import { type DockerEvents, subscribe } from './docker-events.ts'
 import {
   type DockerEngine,
@@ -277,20 +278,6 @@ function isOutage(error: unknown): boolean {
     'ECONNRESET',
     'EPIPE',
   )
-}
-
-/**
- * Creates a client for the given socket. DOCKER_HOST is hidden meanwhile, because docker-modem would prefer
- * it and would then also read the other variables of the Docker CLI.
- */
-function clientOf(options: Dockerode.DockerOptions): Dockerode {
-  const { DOCKER_HOST } = process.env
-  delete process.env.DOCKER_HOST
-  try {
-    return new Dockerode(options)
-  } finally {
-    if (DOCKER_HOST !== undefined) process.env.DOCKER_HOST = DOCKER_HOST
-  }
 }
 
 async function listStopped(docker: Dockerode): Promise<StoppedContainer[]> {

@@ -117,6 +117,14 @@ test('Docker is unreachable if it is absent, hangs or returns an invalid respons
   await t.throwsAsync(openDocker(nonsense).networks('midonet'), unreachable)
 })
 
+test('a response that breaks off fails with its cause instead of a timeout', async (t) => {
+  const path = await startDocker(t, (_, response) => response.write('[', () => response.destroy()))
+  const docker = openDocker(path)
+  const failure = { code: 'DOCKER_UNREACHABLE', message: /docker\.sock: aborted$/ }
+  await t.throwsAsync(docker.containers(), failure)
+  await t.throwsAsync(docker.removeJobNetwork('1'), failure)
+})
+
 async function mirrorOf(t: ExecutionContext, path: string, isManaged = false) {
   const { store, host } = await contextOf(t)
   const scope = scopeOf(t)
