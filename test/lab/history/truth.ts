@@ -2,9 +2,10 @@
  * The invariant of truth. The test knows every connection that it has dialed. `midonet flows` and the reports list
  * nothing else, and they list a sample of them with the right client, server and verdict, or name a gap.
  */
-import type { Flow, FlowList } from '../../../api/inspect-view.ts'
+import type { ContainerSummary, Flow, FlowList } from '../../../api/inspect-view.ts'
 import type { Suggestion } from '../../../api/policy.ts'
 import type { RunReport } from '../../../api/report.ts'
+import { networkOf } from './application.ts'
 import type { Container } from './containers.ts'
 import { lasting } from './lasting.ts'
 import type { Machine } from './machine.ts'
@@ -17,6 +18,8 @@ const limits = {
   sample: 12,
   /** Denials are counted and reported once a second. */
   listedMs: 10_000,
+  /** After a fault of Docker's API, the agent repeats its listing within a second, or awaits a delayed one. */
+  namedMs: 5_000,
 } as const
 
 const dnsPort = 53
@@ -51,6 +54,9 @@ export class Truth {
     const { application, machines } = this.#world
     // A release does not keep this invariant.
     if (machines.some(({ program }) => program !== undefined)) return []
+    // A line keeps the name that the agent knew when the connection was made.
+    const misnamed = await lasting(limits.namedMs, () => this.#checkNames())
+    if (misnamed.length > 0) return misnamed
     // Without a network in common, a packet may not be sent at all.
     const paths = pathsOf(this.#world).filter(
       ({ client, server, published }) => (published ? server : client).network !== undefined,
@@ -90,6 +96,17 @@ export class Truth {
       ),
       ...ofViews.flat(),
     ]
+  }
+
+  async #checkNames(): Promise<string[]> {
+    const { machines, containers } = this.#world
+    const listed = await Promise.all(
+      machines.map(({ engine }) => engine.get<ContainerSummary[]>('/containers')),
+    )
+    return containers
+      .filter(({ addresses }) => addresses.some((address) => networkOf(address) !== undefined))
+      .filter(({ name, host }) => !listed[host]?.some((container) => container.name === name))
+      .map(({ name }) => `ps lacks ${name}`)
   }
 
   #sample(paths: readonly Path[]): readonly Path[] {
