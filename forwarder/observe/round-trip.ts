@@ -137,7 +137,7 @@ export function completeRoundTrip(
       port: back.delivered.receiver,
       tuple: tupleOf(back.delivered.key),
     },
-    backResolution: replyFrom ? undefined : findDeniedResolution(topology, from, reply),
+    backResolution: findDeniedResolution(topology, from, reply),
   }
 }
 

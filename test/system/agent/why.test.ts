@@ -217,6 +217,44 @@ test.serial('trace and flows show a port filter that drops ARP', async (t) => {
   )
 })
 
+test.serial(
+  'trace shows denied ARP on the other network through which a server replies',
+  async (t) => {
+    const options = ['--subnet', '10.33.0.0/24', '-o', 'org.midonet.router=shop']
+    await engine.mustDocker('network', 'create', '--driver', 'midonet', ...options, 'far')
+    await engine.sleeper('visitor', 'far')
+    // Docker puts the default route on the first network by name.
+    await engine.sleeper('dual', 'back')
+    await engine.mustDocker('network', 'connect', 'front', 'dual')
+    t.teardown(async () => {
+      await engine.mustDocker('rm', '-f', 'visitor', 'dual')
+      await engine.mustDocker('network', 'rm', 'far')
+    })
+    const format = '{{.NetworkSettings.Networks.back.EndpointID}}'
+    const port = await engine.mustDocker('inspect', '-f', format, 'dual')
+    const condition = { dst: { is: '10.33.0.0/24', not: true } }
+    await engine.put(
+      ['chain', { id: 'tofar', name: 'tofar' }],
+      ['rule', { id: 'tofar1', chain: 'tofar', position: 1, condition, action: { kind: 'drop' } }],
+    )
+    const filter = (inboundChain: string | null) =>
+      engine.post('/v1/transaction', {
+        operations: [{ op: 'patch', kind: 'port', id: port, value: { inboundChain } }],
+      })
+    const address = await engine.address('dual', 'front')
+    await filter('tofar')
+    t.true(await engine.isBlocked('visitor', address))
+    await expectOutput(
+      t,
+      `trace visitor ${address}:80`,
+      /replies are dropped: ARP is denied: rule 1 of tofar/,
+    )
+    await filter(null)
+    t.true(await engine.reaches('visitor', address))
+    await expectOutput(t, `trace visitor ${address}:80`, /and replies return$/)
+  },
+)
+
 test.serial('flows lists the connection of a container that has already exited', async (t) => {
   const since = new Date().toISOString()
   const web = await engine.address('web', 'front')
