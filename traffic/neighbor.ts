@@ -13,6 +13,8 @@ import type { Neighbor } from './entries.ts'
 export interface NeighborDependencies {
   readonly recent: RecentContainers
   readonly selector: Pick<Selector, 'labelledServiceOf' | 'networksOf'>
+  /** Returns the projects that have had a service of some name on a network, even if it has stopped since. */
+  readonly projectsWith?: (service: string, network: string) => readonly string[]
 }
 
 /** The endpoint of a list, and the endpoint and address at the other end. */
@@ -26,7 +28,7 @@ const withName = indexed(({ names }: DockerName) => names.map((name) => name.toL
 
 /** Names the container or the Swarm service at the other end. `own` is the network of the list. */
 export function nameNeighbor(
-  { recent, selector }: NeighborDependencies,
+  { recent, selector, projectsWith }: NeighborDependencies,
   own: Network,
   { endpoint, other, address }: Ends,
 ): Neighbor | undefined {
@@ -36,14 +38,24 @@ export function nameNeighbor(
   if (network === undefined) return undefined
   const [networkName = ''] = recent.names(network.id)
   const service = selector.labelledServiceOf(other)
-  const { name } = listedServiceOf(recent.names(other), networkName, service)
+  const { name, project } = listedServiceOf(recent.names(other), networkName, service)
   const matching = withName(recent.reader.list('dockerName'), name.toLowerCase()).map(
     ({ id }) => id,
   )
   // The hosts of an earlier version do not store the project of their replicas.
   const isForeign = (id: string) =>
     ![undefined, service?.project].includes(selector.labelledServiceOf(id)?.project)
-  const foreignBridges = matching.filter(isForeign).flatMap((id) => networkOf(id)?.bridge ?? [])
+  // A stopped service runs again when the list is enforced.
+  const hadNamesake = (id: string) =>
+    projectsWith?.(name, recent.names(id)[0] ?? '').some(
+      (former) => former !== (service?.project ?? project),
+    )
+  const foreignBridges = [
+    ...matching.filter(isForeign).map(networkOf),
+    ...[network.id, ...selector.networksOf(endpoint)]
+      .filter(hadNamesake)
+      .map((id) => recent.network(id)),
+  ].flatMap((foreign) => foreign?.bridge ?? [])
   const neighbor = { name, network: networkName, needsNetwork: network.bridge !== own.bridge }
   if (foreignBridges.includes(network.bridge)) {
     const replicas = matching.filter(

@@ -301,6 +301,21 @@ test("an entry keeps another project's container when the own project gets a nam
   t.deepEqual((await host.service('app'))?.ingress, ['traefik@shop_default:80'])
 })
 
+test("an entry for another project's container does not admit an own namesake that has stopped", async (t) => {
+  const host = await hostOf(t)
+  await host.store.transact((draft) => {
+    putContainer(draft, '4')
+    const service = { project: 'wiki', name: 'app' }
+    draft.put('dockerName', { id: '4', host: 'h1', names: ['wiki', 'app', shortId], service })
+  })
+  await host.store.transact((draft) => {
+    for (const kind of ['dockerName', 'endpoint', 'binding', 'port'] as const)
+      draft.delete(kind, '2')
+  })
+  host.connect('4', '3', 5432)
+  t.deepEqual((await host.service('db'))?.ingress, ['wiki:5432'])
+})
+
 test('the projects on a network have separate lists, entries and resets', async (t) => {
   const host = await hostOf(t)
   await host.store.transact((draft) => {

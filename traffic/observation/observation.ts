@@ -193,6 +193,14 @@ export class Observation {
     )
   }
 
+  /** Returns the projects whose service of this name has a record. Lists ignore the case of names. */
+  projectsWith(service: string): readonly string[] {
+    const wanted = service.toLowerCase()
+    return [...this.services.values()].flatMap(({ name, project }) =>
+      project && name.toLowerCase() === wanted ? project : [],
+    )
+  }
+
   /** Replaces a name that now matches two projects with the containers that it has meant. */
   narrow({ name, network, containers }: SharedName): void {
     for (const service of this.services.values())

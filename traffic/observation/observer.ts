@@ -308,7 +308,9 @@ export class Observer {
     }
     if (lookup !== undefined) observation.addLookup(service, lookup, dependencies.searchOf(id))
     if (sighting === undefined) return true
-    for (const entry of entriesFor(dependencies, sighting))
+    const projectsWith = (name: string, network: string) =>
+      this.observations.get(network)?.projectsWith(name) ?? []
+    for (const entry of entriesFor({ ...dependencies, projectsWith }, sighting))
       if (sighting.direction === 'egress') observation.addServer(service, entry, sighting.isSilent)
       else observation.addClient(service, entry, (address) => isInternet(dependencies, address))
     if (sighting.serverName !== undefined) return true
