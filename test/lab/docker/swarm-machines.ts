@@ -31,11 +31,12 @@ const kinds = [
 /** Lists the plugin's networks by id, because concurrent commands can create two networks of one name. */
 export const listNetworks = ['network', 'ls', '-q', '--no-trunc', '-f', `driver=${pluginName}`]
 
-/** Removes what a command lists, and returns the list. Docker may refuse until tasks have ended. */
+/** Removes what a command lists, and returns the list with any errors. Docker may refuse until tasks have ended. */
 async function remove(engine: Engine, list: readonly string[], rm: readonly string[]) {
   const listed = await engine.mustDocker(...list)
-  if (listed !== '') await engine.docker(...rm, ...listed.split('\n'))
-  return listed
+  if (listed === '') return ''
+  const { stderr } = await engine.docker(...rm, ...listed.split('\n'))
+  return `${listed}\n${stderr}`
 }
 
 export class SwarmMachines {
