@@ -158,6 +158,21 @@ export class SwarmMachines {
     return found
   }
 
+  /** Removes a machine's node from the Swarm, and joins the machine as a new manager. */
+  async rejoin(index: number): Promise<void> {
+    const [engine, name] = [this.machine(index), `m${index + 1}`]
+    const otherIndex = (index + 1) % this.engines.length
+    const other = this.machine(otherIndex)
+    await other.mustDocker('node', 'demote', name)
+    const isManager = () => engine.mustDocker('info', '-f', '{{.Swarm.ControlAvailable}}')
+    await waitFor(`the demotion of ${name}`, isManager, 'false', swarmMs)
+    await engine.mustDocker('swarm', 'leave')
+    // The removal fails while the others elect a leader.
+    const removal = async () => (await other.docker('node', 'rm', '-f', name)).stderr
+    await waitFor(`the removal of ${name}`, removal, '', swarmMs)
+    await this.#joinManager(index, otherIndex)
+  }
+
   /** The end of each Docker's log, which includes the output of its plugin. */
   log(): string {
     return this.engines.map((engine) => engine.log('dockerd')).join('\n')
@@ -173,12 +188,14 @@ export class SwarmMachines {
   /** Only a managed cluster avoids the port of Docker's VXLAN by itself. */
   async #join(ports: readonly string[]): Promise<void> {
     await this.leader.mustDocker('swarm', 'init', ...ports, ...addressesOf(0))
-    const token = await this.leader.mustDocker('swarm', 'join-token', '-q', 'manager')
-    for (const [index, engine] of this.engines.entries())
-      if (index > 0)
-        await engine.mustDocker(
-          ...['swarm', 'join', '--token', token, ...addressesOf(index), `${underlayOf(0)}:2377`],
-        )
+    for (const index of this.engines.keys()) if (index > 0) await this.#joinManager(index, 0)
+  }
+
+  async #joinManager(index: number, through: number): Promise<void> {
+    const token = await this.machine(through).mustDocker('swarm', 'join-token', '-q', 'manager')
+    await this.machine(index).mustDocker(
+      ...['swarm', 'join', '--token', token, ...addressesOf(index), `${underlayOf(through)}:2377`],
+    )
   }
 }
 

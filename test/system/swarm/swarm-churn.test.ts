@@ -238,12 +238,30 @@ async function flows(): Promise<readonly string[]> {
 }
 
 /**
+ * A start fails with "network ID not found" if the node removes its copy of the network at that moment. Docker then
+ * keeps the container's attachment, with the overlay driver too. It blocks the network until the node is removed.
+ */
+async function removeLeakedAttachments(t: ExecutionContext, reports: readonly Report[]) {
+  for (const { line, error } of reports) {
+    const [, id] = /daemon: network (\w{25}) not found/.exec(error) ?? []
+    if (id === undefined) continue
+    const [refusal] = await lasting(staleMs, async () => {
+      const { stderr } = await swarm.leader.docker('network', 'rm', id)
+      return stderr.includes('is in use by task') ? [stderr] : []
+    })
+    if (refusal === undefined) continue
+    t.log(`the node rejoins the Swarm, because this has leaked an attachment: ${line}`)
+    const index = Number(line[1]) - 1
+    await swarm.rejoin(index)
+    await waitUntilHealthy(index, 'after its second join')
+  }
+}
+
+/**
  * A node can keep its copy of a network that the Swarm has removed, with the overlay driver too (docker/cli#5015).
  * Only a restart of Docker removes the copy. The agents must then remove their objects as for any other network.
  */
 async function removeStaleNetworks(t: ExecutionContext): Promise<void> {
-  for (const index of swarm.engines.keys()) await waitUntilHealthy(index, 'after the operations')
-  await swarm.clearWorkloads(settledMs)
   for (const [index, engine] of swarm.engines.entries()) {
     const errors = await lasting(staleMs, async () => {
       const ids = (await engine.mustDocker(...listNetworks)).match(/\S+/g)
@@ -285,6 +303,9 @@ test.serial(`nothing is left after random operations and faults (seed ${seed})`,
   t.log(`${done.length} of ${reports.length} operations done`)
   t.log(reports.flatMap(({ line }) => (line.includes(': docker ') ? [] : line)).join('; '))
   t.not(done.length, 0)
+  for (const index of swarm.engines.keys()) await waitUntilHealthy(index, 'after the operations')
+  await swarm.clearWorkloads(settledMs)
+  await removeLeakedAttachments(t, reports)
   await removeStaleNetworks(t)
   await assertNothingIsLeft(t)
   await assertServes(t)
