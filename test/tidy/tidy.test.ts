@@ -69,6 +69,7 @@ const packages: Record<string, readonly string[]> = {
   express: ['api/', 'driver/plugin/server.ts'],
   dockerode: [
     'driver/engine/docker.ts',
+    'driver/engine/docker-connection.ts',
     'driver/engine/docker-events.ts',
     'driver/engine/docker-swarm.ts',
   ],
