@@ -10,6 +10,7 @@ export const shards = [
   'default',
   'ovs',
   'ovs-cluster',
+  'encryption',
   'kernels',
   'hardware',
   'versions',

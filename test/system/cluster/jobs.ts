@@ -13,7 +13,7 @@ export const jobs: readonly Job[] = [
   {
     files: ['system/cluster/sequences'],
     name: 'cluster-sequences',
-    shards: ['ovs-cluster'],
+    shards: ['encryption'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 4_096 },
     env: { MIDONET_TEST_ENCRYPT: 'on' },
   },
@@ -39,7 +39,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/cluster/managed'], shards: ['faults'] },
   {
     files: ['system/cluster/managed-encryption'],
-    shards: ['ovs-cluster'],
+    shards: ['encryption'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
   },
   { files: ['system/cluster/managed-members'], shards: ['faults'] },
@@ -77,7 +77,7 @@ export const jobs: readonly Job[] = [
   {
     name: 'cluster-encrypt',
     files: ['system/cluster/encrypt'],
-    shards: ['ovs-cluster'],
+    shards: ['encryption'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
   },
   { files: ['system/cluster/one-voter'], shards: ['faults'] },
@@ -95,7 +95,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/cluster/failover'], shards: ['faults'] },
   {
     files: ['system/cluster/failover-encrypted'],
-    shards: ['ovs-cluster'],
+    shards: ['encryption'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 4_096 },
   },
   { files: ['system/cluster/swarm-port'], shards: ['faults'] },
