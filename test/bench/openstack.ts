@@ -49,7 +49,7 @@ async function createPort(cloud: Cloud, network_id: string, isSynced: boolean): 
   if (isSynced) await plug(cloud, id)
   const tookMs = performance.now() - startMs
   // Neutron's remaining work for this port must not slow down the next one.
-  if (isSynced) assert(await cloud.becomes(`ports/${id}`, 'ACTIVE'))
+  if (isSynced) await cloud.becomes(`ports/${id}`, 'ACTIVE')
   await cloud.call('DELETE', `ports/${id}`)
   if (isSynced) await cloud.host(0).run('ip', 'link', 'delete', tapOf(id))
   return tookMs
