@@ -95,18 +95,19 @@ async function measure(ports: number, goalMb: number): Promise<readonly Row[]> {
     }
     await sleep(limits.restMs)
     const agent = new Usage(`/proc/${readFileSync(`${stage.dir}/run/agent.pid`, 'utf8').trim()}`)
-    const memory = costRow(`scale-memory-${ports}`, 'MB', agent.memoryMb(), goalMb)
+    const rows = [costRow(`scale-memory-${ports}`, 'MB', agent.memoryMb(), goalMb)]
     console.log(`first start ${startS.toFixed(1)} s, peak ${agent.memoryMb('VmHWM').toFixed()} MB`)
+    if (ports <= 10_000)
+      rows.push(
+        costRow('scale-remote-container', 'ms of CPU', await timeRemote(world, etcd, agent), 8),
+      )
+    // These requests come last, because the agent collects their garbage up to ten seconds later.
     for (const path of ['/containers', '/status?local=true', '/status']) {
       const before = agent.cpuMs
       for (let left = 5; left > 0; left--) await stage.ask('GET', path)
       console.log(`GET ${path}: ${((agent.cpuMs - before) / 5).toFixed()} ms of CPU`)
     }
-    if (ports > 10_000) return [memory]
-    return [
-      memory,
-      costRow('scale-remote-container', 'ms of CPU', await timeRemote(world, etcd, agent), 8),
-    ]
+    return rows
   } finally {
     await stage.close()
     await stopStore(etcd)
