@@ -43,9 +43,14 @@ const { address: byte, view: memory } = arena(4096)
 /** struct timeval of a 64-bit kernel. */
 const patience = new Uint8Array(new BigInt64Array([0n, lostUs]).buffer)
 
+/** The C library returns -1 and sets errno, whereas a system call returns the error. */
+function checkLibc(call: string, result: number): void {
+  if (result < 0) check(call, -koffi.errno())
+}
+
 function askTcp(target: Uint8Array | undefined): boolean {
   const fd = check('socket', socket(afInet, sockStream, 0))
-  check('connect', connect(fd, target, 16))
+  checkLibc('connect', connect(fd, target, 16))
   check('write', write(fd, byte, 1))
   if (read(fd, byte, 1) !== 1) throw new Error('no answer')
   // The server closes first, so that the client's port does not enter TIME_WAIT.
@@ -57,7 +62,7 @@ function askTcp(target: Uint8Array | undefined): boolean {
 function askUdp(target: Uint8Array | undefined): boolean {
   const fd = check('socket', socket(afInet, sockDgram, 0))
   setSocketOptionBytes(fd, solSocket, soRcvtimeo, patience)
-  check('connect', connect(fd, target, 16))
+  checkLibc('connect', connect(fd, target, 16))
   check('write', write(fd, byte, 1))
   const isAnswered = read(fd, byte, 1) === 1
   close(fd)
@@ -110,7 +115,7 @@ function answer(once: typeof answerTcp, type: number, firstPort: number): never 
   for (let at = 0; at < portCount; at++) {
     const fd = check('socket', socket(afInet, type, 0))
     check('bind', bind(fd, socketAddress(0, firstPort + at)))
-    if (type === sockStream) check('listen', listen(fd, 1024))
+    if (type === sockStream) checkLibc('listen', listen(fd, 1024))
     polled.setInt32(at * 8, fd, true)
     polled.setInt16(at * 8 + 4, pollIn, true)
   }

@@ -1,6 +1,7 @@
 /** The systems that the loads compare: MidoNet's forwarder, ovs-vswitchd and OVN. Each bridges mda and mdb. */
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { uptime } from 'node:os'
 import { createInterface } from 'node:readline'
 import { aclFlows } from './flow-world.ts'
 import { groupAcls, groupFlows, groupStations } from './group-world.ts'
@@ -78,7 +79,11 @@ export function startOvn(): void {
   nbctl('--wait=hv', 'sync')
 }
 
+/** ovs-vswitchd 3.1 counts no CPUs in the first ten seconds after boot, and then loses all upcalls. */
+const leastUptimeS = 11
+
 function startSwitch(): void {
+  run('sleep', Math.max(0, leastUptimeS - uptime()).toFixed(1))
   mkdirSync('/tmp/ovs', { recursive: true })
   const database = startDatabase('db', '/usr/share/openvswitch/vswitch.ovsschema')
   run('ovs-vsctl', '--no-wait', 'init')
