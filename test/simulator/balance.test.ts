@@ -149,6 +149,8 @@ function exchange(world: World, sent: Sent, owners: Map<string, string>, served 
   const [left] = world.send(`if${sent.net}${sent.from}`, frameOf(packet(macs, request)))
   if (left === undefined) return 'none'
   const seen = keyOf(left.frame)
+  // A connection that is rejected or rebalanced releases its old tuple.
+  for (const [tuple, owner] of owners) if (owner === request.join()) owners.delete(tuple)
   // The request was rejected with a reset or an ICMP error.
   if (readField(seen, 'ipDst') === request[1] && !left.interface.startsWith('if1')) return 'refused'
   if (readField(seen, 'ethSrc') !== 0x0200_0000_00f1)
@@ -158,10 +160,8 @@ function exchange(world: World, sent: Sent, owners: Map<string, string>, served 
   if (source >>> 16 === 0x0a01 && source !== 0x0a01_0001)
     throw new BrokenError('the reply would bypass the router')
   const owner = owners.get(tupleOf(seen).join())
-  if (owner !== undefined && owner !== request.join())
+  if (owner !== undefined)
     throw new BrokenError(`${owner} and ${request} have the same tuple at ${left.interface}`)
-  // A rebalanced connection releases its old tuple.
-  for (const [tuple, owner] of owners) if (owner === request.join()) owners.delete(tuple)
   owners.set(tupleOf(seen).join(), request.join())
   const memberMac = readField(seen, 'ethDst')
   const reply = packet([memberMac, 0x0200_0000_00f1], swapped(tupleOf(seen)))
@@ -213,6 +213,7 @@ function balanceRandomly(t: ExecutionContext, vipPort: number, memberPort: numbe
         if (outcome === 'refused') {
           if ([...members.values()].some((m) => m.isUp && m.isHealthy && m.weight > 0))
             throw new BrokenError('the packet was rejected although a member was available')
+          connections.delete(JSON.stringify(step))
           continue
         }
         balanced++
@@ -232,6 +233,24 @@ function balanceRandomly(t: ExecutionContext, vipPort: number, memberPort: numbe
   t.false(found.failed, `SEED=${found.seed}: ${fault instanceof Error ? fault.message : fault}`)
   return balanced
 }
+
+test('a rejected connection releases its tuple, and gets another one when it returns', (t) => {
+  const world = balancedWorld()
+  const member = { n: 0, weight: 1, isUp: true, isHealthy: true }
+  const rejected = { net: 0, from: 0, port: 2000, vip: 0, protocol: 17 }
+  const owners = new Map<string, string>()
+  setMember(world, member)
+  t.is(exchange(world, rejected, owners), 'if10')
+  const [tuple] = owners.keys()
+  setMember(world, { ...member, isHealthy: false })
+  t.is(exchange(world, rejected, owners), 'refused')
+  setMember(world, member)
+  t.is(exchange(world, { ...rejected, vip: 1 }, owners), 'if10')
+  t.deepEqual([...owners.keys()], [tuple])
+  t.is(exchange(world, rejected, owners), 'if10')
+  t.is(exchange(world, { ...rejected, vip: 1 }, owners), 'if10')
+  t.is(owners.size, 2)
+})
 
 test('a drop flow depends on the objects that selected the member', (t) => {
   // Only flow state selects a member in a flow.
