@@ -6,8 +6,10 @@
 
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { StateEntry } from '../../simulator/state/entry.ts'
+import type { Zone } from '../../simulator/state/zones.ts'
 import type { StateRecord } from './message.ts'
 import type { StatePeers } from './peers.ts'
+import { firstShare } from './record.ts'
 
 /** The limits of bulk transfers. */
 export const limits = {
@@ -124,20 +126,31 @@ export class StateFetch {
     return found
   }
 
-  /** Returns the entries in a port's zone, and the entries of devices whose packets crossed the port. */
+  /** Returns the entries in a port's zone, and the entries of devices whose packets may have crossed the port. */
   #ofPort(port: string, host: string): readonly StateEntry[] {
     const { zones, state } = this.#dependencies.topology
     const found: StateEntry[] = []
     for (const entry of state.entries()) {
-      const { share } = entry
       const zone = zones.at(entry.zoneNumber)
       if (zone?.kind === 'port' && zone.id === port) found.push(entry)
-      else if (share !== undefined && (share.ingress === port || share.egress === port)) {
+      else if (zone !== undefined && this.#mayCross(entry, zone, port)) {
         found.push(entry)
-        if (!share.hosts.includes(host)) share.hosts = [...share.hosts, host]
+        entry.share ??= firstShare(entry, [], '', '')
+        if (!entry.share.hosts.includes(host)) entry.share.hosts = [...entry.share.hosts, host]
       }
     }
     return found
+  }
+
+  /**
+   * An entry has no ports if it was restored from a flow, taken from the datapath or created before the other hosts
+   * joined. It may then cross any port, unless it belongs to the chains of an exterior one.
+   */
+  #mayCross({ share }: StateEntry, zone: Zone, port: string): boolean {
+    const { peers, topology } = this.#dependencies
+    if (share?.ingress || share?.egress)
+      return peers.canReplace(port, share.ingress) || peers.canReplace(port, share.egress)
+    return zone.kind !== 'port' || topology.ports.get(zone.id)?.peer !== undefined
   }
 
   #sendAffinities(host: string): void {

@@ -9,8 +9,7 @@ import { flagsOf, joinFlags } from '../../simulator/state/entry.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 import { findKey, isSameEntry, mergeStick } from './merge.ts'
 import { type EntryRecord, type StateRecord, stateMessage, takeFitting } from './message.ts'
-import { entryOf, recordOf, setFlags } from './record.ts'
-import { firstShare } from './sync.ts'
+import { entryOf, firstShare, recordOf, setFlags } from './record.ts'
 
 const recordsAtOnce = 64
 
@@ -83,9 +82,9 @@ function recallEntry(record: EntryRecord, zone: Zone, thenMs: number): void {
   if (remote === undefined) return
   const seenMs = thenMs - record.ageMs
   const known = (findKey(zone, remote.forward) ?? findKey(zone, remote.backward))?.entry
-  // The datapath needs the port through which a balanced connection has entered.
+  // The next host of either port fetches the connection, and the datapath needs the port at which it entered.
   const entry = known ?? remote
-  if (zone.kind === 'router' && zone.isInDatapath)
+  if (record.ingress !== '' || record.egress !== '')
     entry.share ??= firstShare(entry, [], record.ingress, record.egress)
   if (known === undefined) {
     if (remote.resetMs !== undefined) remote.resetMs = seenMs

@@ -77,6 +77,16 @@ export class StatePeers {
     return hosts
   }
 
+  /** Returns whether a port is the other one, or shares a stateful port group with it. */
+  canReplace(port: string, other: string): boolean {
+    return (
+      port === other ||
+      (this.#groupsOf.get(port) ?? none).some(
+        (group) => this.#stateful.has(group) && this.#membersOf.get(group)?.has(other) === true,
+      )
+    )
+  }
+
   /** Remembers a port's last host, from which its next host fetches the connections. */
   #remember(port: string, host: string): void {
     this.#former.set(port, host)

@@ -5,6 +5,7 @@ import {
   flagsOf,
   type KeyKind,
   keyKinds,
+  type Share,
   StateEntry,
   type StateKey,
   zoneIpv6,
@@ -28,6 +29,18 @@ export function recordOf(entry: StateEntry, zone: Zone, nowMs: number): EntryRec
 }
 
 const nowhere = { ingress: '', egress: '' }
+
+/** Returns the record of an entry's holders and ports. */
+export function firstShare(
+  entry: StateEntry,
+  hosts: readonly string[],
+  ingress: string,
+  egress: string,
+): Share {
+  const version = entry.version
+  const seenMs = entry.lastSeenMs
+  return { hosts, version, seenMs, from: '', epoch: 0, number: 0, ingress, egress }
+}
 
 /** Returns the kind of a key, as one of `keyKinds`. */
 export function keyKindOf({ zone }: StateKey): number {

@@ -16,7 +16,7 @@ import type { FlowKey } from '../../packet/flow-key.ts'
 import { ipProto, tcpFlags } from '../../packet/key-fields.ts'
 import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
-import { isClosing, keyKinds, type Share, StateEntry } from '../../simulator/state/entry.ts'
+import { isClosing, keyKinds, StateEntry } from '../../simulator/state/entry.ts'
 import { renewalMs } from '../../simulator/state/flow-state.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
@@ -29,7 +29,7 @@ import { messageOf, type StateLink } from './link.ts'
 import { mergeEntry, mergeStick } from './merge.ts'
 import type { EntryRecord, StateRecord } from './message.ts'
 import { StatePeers } from './peers.ts'
-import { keyKindOf, recordOf } from './record.ts'
+import { firstShare, keyKindOf, recordOf } from './record.ts'
 
 /** The timers of replication. */
 export const limits = {
@@ -282,18 +282,16 @@ export class StateSync {
   ): boolean {
     const { share } = entry
     if (share === undefined) {
-      // If a member moves, its new host must be able to fetch its connections, including those of local
-      // clients.
-      if (hosts.length === 0 && keyKindOf(entry.forward) !== keyKinds.balance) return false
+      // Even a local connection records its ports, because the next host of either port fetches it.
       entry.share = firstShare(entry, hosts, ingress, egress)
-      return hosts.length > 0 && this.#sendToAll(entry, hosts)
+      return this.#sendToAll(entry, hosts)
     }
     share.ingress = ingress
     share.egress = egress
     const fresh = hosts.filter((host) => !share.hosts.includes(host))
     if (fresh.length > 0) share.hosts = [...share.hosts, ...fresh]
     if (share.version !== entry.version) return this.#sendToAll(entry, share.hosts)
-    return fresh.length > 0 && this.#sendToAll(entry, fresh)
+    return this.#sendToAll(entry, fresh)
   }
 
   /**
@@ -311,6 +309,7 @@ export class StateSync {
   }
 
   #sendToAll(entry: StateEntry, hosts: readonly string[]): boolean {
+    if (hosts.length === 0) return false
     const record = this.#recordOf(entry)
     if (record === undefined) return false
     for (const host of hosts) this.#add(host, record)
@@ -367,18 +366,6 @@ export class StateSync {
     for (let at = 0; at < sim.actionCount; at++) look(sim.actions[at])
     return [...exits]
   }
-}
-
-/** Returns the record of an entry's holders and ports. */
-export function firstShare(
-  entry: StateEntry,
-  hosts: readonly string[],
-  ingress: string,
-  egress: string,
-): Share {
-  const version = entry.version
-  const seenMs = entry.lastSeenMs
-  return { hosts, version, seenMs, from: '', epoch: 0, number: 0, ingress, egress }
 }
 
 /** Returns whether the sender missed the close. The previous agent may have stopped before replicating it. */

@@ -244,7 +244,8 @@ function numbersOf({ forward, backward }: StateEntry): readonly number[] {
 
 function isAlive(entry: StateEntry, nowMs: number, use: FlowUse): boolean {
   // Other hosts report usage only periodically, so a replicated entry lives longer by that interval.
-  const limitMs = idleLimitMs(entry) + (entry.share === undefined ? 0 : renewalMs(entry))
+  const isReplicated = entry.share !== undefined && entry.share.hosts.length > 0
+  const limitMs = idleLimitMs(entry) + (isReplicated ? renewalMs(entry) : 0)
   if (nowMs - entry.lastSeenMs < limitMs) return true
   if (use.isUsed(entry.forward.tag) || use.isUsed(entry.backward.tag))
     entry.lastSeenMs = Math.max(entry.lastSeenMs, use.lastUseMs(entry))

@@ -29,6 +29,17 @@ type Step =
   | { readonly kind: 'rest'; readonly ms: number }
 
 const anyHost = fc.constantFrom('h1', 'h2', 'h3')
+const ports = ['in1', 'in4', 'up2', 'up3']
+/** Moves to the first places of all ports. Most are on h1, because random moves rarely make a connection local. */
+const placement: fc.Arbitrary<Step[]> = fc.tuple(
+  ...ports.map((port) =>
+    fc.record({
+      kind: fc.constant('move' as const),
+      port: fc.constant(port),
+      to: fc.oneof(fc.constant('h1'), anyHost),
+    }),
+  ),
+)
 const step: fc.Arbitrary<Step> = fc.oneof(
   {
     weight: 8,
@@ -51,7 +62,7 @@ const step: fc.Arbitrary<Step> = fc.oneof(
     weight: 1,
     arbitrary: fc.record({
       kind: fc.constant('move' as const),
-      port: fc.constantFrom('in1', 'in4', 'up2', 'up3'),
+      port: fc.constantFrom(...ports),
       to: anyHost,
     }),
   },
@@ -75,6 +86,8 @@ interface Connection {
   readonly from: 'in1' | 'in4'
   readonly port: number
   readonly nat: number
+  /** The hosts of its client and of the gateways, at its first packet. */
+  readonly hosts: readonly (string | undefined)[]
   /** When its SYN was sent; undefined once its handshake is complete. */
   openingMs: number | undefined
 }
@@ -92,6 +105,7 @@ function run(steps: readonly Step[], seed: number): { arrived: number; sent: num
   const world = cluster(snatRules(5000, 5047), { seed, loss: 0.05, repeat: 0.1, delayMs: 20 })
   const known = new Map<string, Connection>()
   const count = { arrived: 0, sent: 0 }
+  const placeOf = (port: string) => world.topology.get('binding', port)?.host
   const send = ({ from, port }: Pick<Connection, 'from' | 'port'>, flags: number) => {
     const packet = { src: addresses[from] ?? '', dst: server, srcPort: port, dstPort: 80 }
     return world.exchange(from, frame({ from, ...packet, flags }), 2_500)
@@ -111,7 +125,8 @@ function run(steps: readonly Step[], seed: number): { arrived: number; sent: num
           throw new Fault(`${name} was ${existing.nat}, is ${nat}`)
         for (const [other, { nat: taken }] of known)
           if (taken === nat && other !== name) throw new Fault(`${name} and ${other} are ${nat}`)
-        known.set(name, existing ?? { from: step.from, port: step.port, nat, openingMs })
+        const hosts = [step.from, 'up2', 'up3'].map(placeOf)
+        known.set(name, existing ?? { from: step.from, port: step.port, nat, hosts, openingMs })
         break
       }
       case 'reply': {
@@ -127,17 +142,21 @@ function run(steps: readonly Step[], seed: number): { arrived: number; sent: num
         count.sent++
         if (arrived.length === 0) break
         count.arrived++
-        const place = world.topology.get('binding', meant.from)?.host
-        const wanted = `${place} ${meant.from}: ${server}:80 > ${addresses[meant.from]}:${meant.port}`
+        const wanted = `${placeOf(meant.from)} ${meant.from}: ${server}:80 > ${addresses[meant.from]}:${meant.port}`
         if (arrived.map(describe).join() !== wanted)
           throw new Fault(`${arrived.map(describe).join()} instead of ${wanted}`)
         if (meant.openingMs !== undefined) send(meant, 16)
         meant.openingMs = undefined
         break
       }
-      case 'restart':
-        world.restart(step.host)
+      case 'restart': {
+        // Without the state file, an agent can recover only what another host has.
+        const needsFile = [...known.values()].some(({ hosts }) =>
+          hosts.every((host) => host === step.host),
+        )
+        world.restart(step.host, undefined, needsFile)
         break
+      }
       case 'move':
         world.bind(step.port, step.to)
         break
@@ -154,10 +173,11 @@ function run(steps: readonly Step[], seed: number): { arrived: number; sent: num
 test('reverse NAT across hosts restores the original tuple, and no two connections share a tuple', (t) => {
   const all = { arrived: 0, sent: 0 }
   const property = fc.property(
+    fc.oneof(fc.constant([]), placement),
     fc.array(step, { minLength: 5, maxLength: 40 }),
     fc.nat(1_000_000),
-    (steps, network) => {
-      const { arrived, sent } = run(steps, network)
+    (moves, steps, network) => {
+      const { arrived, sent } = run([...moves, ...steps], network)
       all.arrived += arrived
       all.sent += sent
     },

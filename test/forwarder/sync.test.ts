@@ -210,6 +210,77 @@ test('connections follow a port that moves to another host', (t) => {
   ])
 })
 
+test('connections follow a gateway that has not seen their packets yet', (t) => {
+  const world = cluster(snatRules(1024, 65_535))
+  world.bind('up3', 'h2')
+  world.run(50)
+  const port = open(t, world)
+  world.bind('up3', 'h3')
+  t.deepEqual(seen(world, 'up3', back('up3', port, synAck), 500), [
+    `h1 in1: ${server}:80 > 10.0.0.2:4000`,
+  ])
+})
+
+/** Each runs `connect` while the client and both gateways are on h1. */
+const localHistories: Record<string, (world: Cluster, connect: () => void) => void> = {
+  'that stayed on its host': (_, connect) => connect(),
+  'that is older than the other hosts': (world, connect) => {
+    const others = world.topology.list('zoneMember').filter(({ host }) => host !== 'h1')
+    for (const { id } of others) world.remove('zoneMember', id)
+    connect()
+    world.put(...others.map((member) => put('zoneMember', member)))
+  },
+  'that is older than its agent': (world, connect) => {
+    connect()
+    world.restart('h1', undefined, true)
+  },
+  'that a killed agent had not saved': (world, connect) => {
+    connect()
+    world.restart('h1')
+  },
+}
+
+for (const [which, history] of Object.entries(localHistories))
+  for (const moved of ['in1', 'up2'])
+    test(`a local connection ${which} follows the port ${moved} to another host`, (t) => {
+      const world = cluster(snatRules(1024, 65_535))
+      for (const gateway of ['up2', 'up3']) world.bind(gateway, 'h1')
+      world.run(50)
+      let port = 0
+      history(world, () => {
+        port = open(t, world)
+        world.exchange('up2', back('up2', port, synAck))
+        world.exchange('in1', there(4000, ack))
+      })
+      world.run(3_000)
+      world.bind(moved, 'h3')
+      const placeOf = (id: string) => `${id === moved ? 'h3' : 'h1'} ${id}`
+      const request = () =>
+        t.deepEqual(seen(world, 'in1', there(4000, ack), 500), [
+          `${placeOf('up2')}: ${publicAddress}:${port} > ${server}:80`,
+        ])
+      const reply = () =>
+        t.deepEqual(seen(world, 'up2', back('up2', port, ack), 500), [
+          `${placeOf('in1')}: ${server}:80 > 10.0.0.2:4000`,
+        ])
+      // The moved port sends first, because a packet towards it would take the state along.
+      for (const check of moved === 'in1' ? [request, reply] : [reply, request]) check()
+    })
+
+for (const which of ['that stayed on its host', 'that is older than its agent'])
+  test(`a local connection ${which} does not follow another port`, (t) => {
+    const world = cluster(snatRules(1024, 65_535))
+    for (const gateway of ['up2', 'up3']) world.bind(gateway, 'h1')
+    world.run(50)
+    localHistories[which]?.(world, () => open(t, world))
+    world.bind('in4', 'h3')
+    world.run(500)
+    t.deepEqual(
+      world.hosts.map(({ forwarder }) => forwarder.status().connections),
+      [1, 0, 0],
+    )
+  })
+
 function moveUnnoticedBy(world: Cluster, host: string): void {
   world.disconnect(host)
   world.bind('in1', 'h3')
