@@ -287,6 +287,8 @@ export class Forwarder {
       this.#balancing.follow(changes)
     })
     this.#states.flush()
+    if (changes.some(({ kind, before }) => kind === 'hostAlive' && before !== undefined))
+      this.#probes.refreshHostsNow(this.#now())
     if (this.#isSettled) this.#gratuitousArp.apply(changes)
     if (this.#isSettled) this.#states.fetchFromNewHosts()
     if (this.#isSettled) this.#follow(this.#blocks.tick(this.#now()))

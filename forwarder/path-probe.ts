@@ -123,10 +123,15 @@ export class PathProbes {
     }
   }
 
-  /** Probes all hosts without waiting for their intervals. */
-  probeNow(nowMs: number): void {
+  /** Updates the set of hosts at once. The silence of an agent that has stopped says nothing about its tunnel. */
+  refreshHostsNow(nowMs: number): void {
     this.#nextLookMs = 0
     this.refreshHosts(nowMs)
+  }
+
+  /** Probes all hosts without waiting for their intervals. */
+  probeNow(nowMs: number): void {
+    this.refreshHostsNow(nowMs)
     for (const path of this.#paths.values()) {
       path.isPending = true
       if (path.tries === 0) path.dueMs = nowMs
@@ -243,7 +248,8 @@ export class PathProbes {
   }
 
   #conclude(host: string, path: Path, mtu: number, nowMs: number): void {
-    if (path.mtu !== mtu) this.#dependencies.found(host, mtu)
+    // This can be a change even if `path.mtu` is equal, because a path is forgotten while its agent is down.
+    this.#dependencies.found(host, mtu)
     path.mtu = mtu
     this.#rest(path, nowMs + this.#restMs)
   }

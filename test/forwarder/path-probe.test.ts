@@ -1,6 +1,8 @@
 /** Path MTU probing between hosts. */
 import test from 'ava'
 import { limits, PathProbes } from '../../forwarder/path-probe.ts'
+import { probedFormat } from '../../topology/host-format.ts'
+import { Cluster } from './cluster.ts'
 
 interface PathOptions {
   readonly promised: number
@@ -10,6 +12,8 @@ interface PathOptions {
   lossTenths?: number
   /** The time that a packet takes, including its wait for a busy agent. */
   delayMs?: number
+  /** Whether the other agent is known to be down. */
+  isAgentDown?: boolean
 }
 
 /** Builds two hosts, `a` and `b`, and the path between them. */
@@ -20,7 +24,7 @@ function pair(underlay: PathOptions) {
   const queue: { dueMs: number; deliver: () => void }[] = []
   const make = (other: () => PathProbes, own: string, peer: string) =>
     new PathProbes({
-      promises: () => new Map([[peer, underlay.promised]]),
+      promises: () => new Map(underlay.isAgentDown ? [] : [[peer, underlay.promised]]),
       send(_, message) {
         sent++
         const isLost =
@@ -29,7 +33,7 @@ function pair(underlay: PathOptions) {
         if (!isLost) queue.push({ dueMs: nowMs + (underlay.delayMs ?? 0), deliver })
       },
       silenceChanged() {},
-      found: (_, mtu) => own === 'a' && found.push(mtu),
+      found: (_, mtu) => own === 'a' && mtu !== (found.at(-1) ?? 0) && found.push(mtu),
     })
   const a: PathProbes = make(() => b, 'a', 'b')
   const b: PathProbes = make(() => a, 'b', 'a')
@@ -80,6 +84,33 @@ test('a further decrease of the path MTU is detected', (t) => {
   underlay.carries = 1300
   hosts.run(90_000)
   t.deepEqual(hosts.found, [1400, 1300])
+})
+
+test('a reduced MTU ends if the path was repaired while the other agent was down', (t) => {
+  const underlay = { promised: 1450, carries: 1350, isAgentDown: false }
+  const hosts = pair(underlay)
+  hosts.run(60_000)
+  Object.assign(underlay, { carries: 1450, isAgentDown: true })
+  hosts.run(60_000)
+  t.deepEqual(hosts.found, [1350])
+  underlay.isAgentDown = false
+  hosts.run(60_000)
+  t.deepEqual(hosts.found, [1350, 0])
+})
+
+test('a tunnel stops counting as down as soon as the other agent is known to be down', (t) => {
+  const cluster = new Cluster(['h1', 'h2'])
+  cluster.announce(probedFormat, 'h1', 'h2')
+  const silences = () =>
+    cluster
+      .host('h1')
+      .forwarder.status()
+      .paths.map(({ isSilent }) => isSilent)
+  cluster.host('h2').isDead = true
+  cluster.run(35_000)
+  t.deepEqual(silences(), [true])
+  cluster.remove('hostAlive', 'h2')
+  t.deepEqual(silences(), [])
 })
 
 test('an unreachable host is reported as silent, without a path MTU', (t) => {
