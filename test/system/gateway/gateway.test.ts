@@ -223,8 +223,9 @@ for (const iptables of ['iptables', 'iptables-legacy'])
       t.true(await reaches('r1', outsideAddress))
       t.is(await fetchFrom('machine', '172.30.0.2', 80), 'database')
       t.is(await fetchFrom('r1', '172.30.0.2', 80), '')
+      // The kernel removes the links of a deleted namespace later, possibly after the next test has begun.
       await sh(`${iptables} -w -P FORWARD ACCEPT; ${iptables} -w -F; ${iptables} -w -X
-      ip netns pids c | xargs kill; ip netns del c; ip link del br-app`)
+      ip netns pids c | xargs kill; ip link del vc; ip netns del c; ip link del br-app`)
     },
   )
 
