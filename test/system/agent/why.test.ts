@@ -250,6 +250,9 @@ test.serial(
       /replies are dropped: ARP is denied: rule 1 of tofar/,
     )
     await filter(null)
+    // After its third ARP request, Linux waits a second, and then drops the packets that it has queued.
+    const pid = await engine.mustDocker('inspect', '-f', '{{.State.Pid}}', 'dual')
+    t.like(await engine.run('nsenter', '-t', pid, '-n', 'ip', 'neigh', 'flush', 'all'), { code: 0 })
     t.true(await engine.reaches('visitor', address))
     await expectOutput(t, `trace visitor ${address}:80`, /and replies return$/)
   },
