@@ -7,7 +7,7 @@ import { ApiError } from '../../api/error.ts'
 import type { Selector } from '../../driver/container/select.ts'
 import type { DockerMirror } from '../../driver/engine/mirror.ts'
 import { doctorNetwork, isOfDoctor } from '../../names/doctor-names.ts'
-import { lookUpNames, type Names, replaceIds } from '../../names/names.ts'
+import { type Names, replaceIds } from '../../names/names.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
@@ -48,19 +48,12 @@ export class EventRecorder {
   readonly #dependencies: RecorderDependencies
   readonly #loop: Loop
   readonly #waiting: Waiting[] = []
-  /** The stored names that commits have deleted while events wait. */
-  readonly #deleted = new Map<string, string>()
-  readonly #names: Names
 
   constructor(scope: Scope, history: EventHistory, dependencies: RecorderDependencies) {
-    const { store, names } = dependencies
+    const { store } = dependencies
     this.#scope = scope
     this.#history = history
     this.#dependencies = dependencies
-    this.#names = lookUpNames(
-      (id) => names.get(id) ?? this.#deleted.get(id),
-      () => [...names.keys(), ...this.#deleted.keys()],
-    )
     this.#loop = scope.loop({
       name: 'events-record',
       firstMs: idle,
@@ -103,27 +96,20 @@ export class EventRecorder {
       throw new ApiError('INVALID_REQUEST', 'since is out of range; use a shorter duration')
     await Promise.all(this.#waiting.map(({ named }) => named))
     this.#flush(false)
-    const { selector } = this.#dependencies
+    const { selector, names } = this.#dependencies
     // A follower asks several times a second, mostly in vain.
     const hasNews = filter.after !== this.#history.last
     const found =
       hasNews && filter.name ? selector.findPast(filter.name, this.#history.containers) : undefined
     // The events of a network already include those of its containers on it.
     const containers = found && found.kind !== 'network' ? found.containers : []
-    const response = this.#history.list({ ...filter, type, containers }, this.#names)
+    const response = this.#history.list({ ...filter, type, containers }, names)
     return { ...response, ...(found?.note !== undefined && { note: found.note }) }
   }
 
   #follow(changes: readonly Change[]): void {
     for (const occurrence of describeChanges(this.#dependencies.store, changes))
       this.record(occurrence)
-    if (this.#waiting.length === 0) return
-    for (const change of changes) {
-      const name = change.value === undefined ? storedNameOf(change) : undefined
-      // A shared name takes precedence over that of a CNI attachment.
-      if (name !== undefined && (change.kind === 'dockerName' || !this.#deleted.has(change.id)))
-        this.#deleted.set(change.id, name)
-    }
   }
 
   #flush(isForced: boolean): void {
@@ -131,12 +117,12 @@ export class EventRecorder {
     const ready = this.#waiting.splice(0, first < 0 ? this.#waiting.length : first)
     const events = ready.map((event) => this.#withNames(event))
     this.#history.add(events.filter((event) => !isDoctorsTest(event)))
-    if (first < 0) this.#deleted.clear()
   }
 
   #withNames({ occurrence, time }: Waiting): Omit<HistoryEvent, 'sequence'> {
     const { name, attributes = {}, changes, message, ...rest } = occurrence
-    const named = (text: string) => this.#names.get(text) ?? replaceIds(text, this.#names)
+    const { names } = this.#dependencies
+    const named = (text: string) => names.get(text) ?? replaceIds(text, names)
     const fields = Object.entries(attributes).map(([field, value]) => [field, named(value)])
     return {
       time,
@@ -153,13 +139,6 @@ export class EventRecorder {
       ...(message !== undefined && { message: message.slice(0, limits.messageLength) }),
     }
   }
-}
-
-/** Returns the name that the store had for an object before a change. */
-function storedNameOf({ kind, before }: Change): string | undefined {
-  if (kind === 'dockerName') return before?.withoutDns ? undefined : before?.names[0]
-  if (kind === 'endpoint') return before?.cni?.container
-  return kind === 'network' ? before?.cni?.name : undefined
 }
 
 /** Reads a type, also in the spelling of `midonet cli` or in the plural. @throws ApiError */

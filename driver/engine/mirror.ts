@@ -147,7 +147,7 @@ export class DockerMirror {
     scope.onClose(() => this.#closeStream?.())
   }
 
-  /** A live table of the names of all hosts' networks and containers, and of recently removed local ones. */
+  /** A live table of the names of all hosts' networks and containers, and of recently removed ones. */
   get names(): Names {
     return this.#table.names
   }
@@ -314,6 +314,7 @@ export class DockerMirror {
 
   /** Docker's calls to the driver show a change even if the event stream has silently stopped. */
   #followStore({ changes }: ChangeBatch): void {
+    this.#table.keepDeleted(changes)
     for (const change of changes) {
       if (change.kind !== 'endpoint') continue
       const { value, before } = change

@@ -2,7 +2,7 @@
 import { LRUCache } from 'lru-cache'
 import { lookUpNames, type Names } from '../../names/names.ts'
 import { isOfService } from '../../topology/generated.ts'
-import type { Reader } from '../../topology/store/store.ts'
+import type { Change, Reader } from '../../topology/store/store.ts'
 import { valueAt } from '../../values/lookup.ts'
 import { endpointOfMember } from '../model/swarm/service-ids.ts'
 import type { DockerContainer, DockerNetwork } from './docker.ts'
@@ -11,6 +11,8 @@ import type { DockerContainer, DockerNetwork } from './docker.ts'
 export const limits = {
   /** The number of names that are kept although the last listings lack them. Reports of traffic arrive late. */
   unlisted: 4_096,
+  /** The same for the names that the store has deleted. */
+  deleted: 4_096,
 } as const
 
 /** Collects names from listings and inspections. */
@@ -21,6 +23,7 @@ export class NameTable {
   #networks: Names = new Map()
   #endpoints: Names = new Map()
   readonly #unlisted = new LRUCache<string, string>({ max: limits.unlisted })
+  readonly #deleted = new LRUCache<string, string>({ max: limits.deleted })
 
   constructor(store: Reader) {
     const stored = storedNames(store)
@@ -29,7 +32,8 @@ export class NameTable {
         this.#endpoints.get(id) ??
         this.#networks.get(id) ??
         this.#unlisted.peek(id) ??
-        (isOfService(id) ? serviceName(store, id, this.names) : stored.get(id)),
+        (isOfService(id) ? serviceName(store, id, this.names) : stored.get(id)) ??
+        this.#deleted.peek(id),
       () => [...stored.keys(), ...this.#networks.keys(), ...this.#endpoints.keys()],
     )
   }
@@ -63,6 +67,17 @@ export class NameTable {
   add(endpoint: string, name: string): void {
     this.#unlisted.set(endpoint, name)
   }
+
+  /** Keeps the stored names that a commit has deleted, for the events and the traffic that are yet to be recorded. */
+  keepDeleted(changes: readonly Change[]): void {
+    // A shared name takes precedence over that of a CNI attachment.
+    for (const isShared of [false, true])
+      for (const change of changes) {
+        if (change.value !== undefined || (change.kind === 'dockerName') !== isShared) continue
+        const name = formerName(change)
+        if (name !== undefined) this.#deleted.set(change.id, name)
+      }
+  }
 }
 
 /** Returns the names of CNI attachments, and of other hosts' networks and containers. The table shows later changes. */
@@ -81,6 +96,12 @@ function storedName(store: Reader, id: string): string | undefined {
   const cni = store.get('endpoint', id)?.cni?.container ?? store.get('network', id)?.cni?.name
   // The names that a CNI runtime passes for policies are not unique.
   return shared === undefined || shared.withoutDns ? cni : (shared.names[0] ?? id)
+}
+
+function formerName({ kind, before }: Change): string | undefined {
+  if (kind === 'dockerName') return before?.withoutDns ? undefined : before?.names[0]
+  if (kind === 'endpoint') return before?.cni?.container
+  return kind === 'network' ? before?.cni?.name : undefined
 }
 
 /**

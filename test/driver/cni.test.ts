@@ -8,6 +8,8 @@ import { endFinder, findAttachments } from '../../driver/reconcile/cni.ts'
 import { findDifferences } from '../../driver/reconcile/diff.ts'
 import { limits } from '../../driver/reconcile/reconciler.ts'
 import { formatProblem } from '../../problems/index.ts'
+import { coreOf } from '../diagnostics/core.ts'
+import { scopeOf } from '../runtime/scope.ts'
 import { manualClock } from '../runtime/virtual-clock.ts'
 import { post } from '../socket-request.ts'
 import { contents, contextOf, dockerId, hostId, networkBody, startAgent } from './agent.ts'
@@ -48,6 +50,26 @@ test('addresses are allocated in order, and the last DEL removes everything', as
   t.deepEqual(contents(store), before)
   t.deepEqual(links.list(), [])
   t.is(containers.opened, 0, 'no namespace stays open')
+})
+
+test('a removed attachment keeps its name for the reports that arrive later', async (t) => {
+  const { call, store } = await start(t)
+  const { names } = coreOf(scopeOf(t), store)
+  const containers = ['a', 'b', 'c']
+  for (const container of containers) await call('ADD', container)
+  const [a = '', b = '', c = ''] = containers.map(
+    (name) => store.list('endpoint').find(({ cni }) => cni?.container === name)?.id,
+  )
+  await store.transact((draft) => {
+    draft.put('dockerName', { id: b, host: hostId, names: ['web'] })
+    draft.put('dockerName', { id: c, host: hostId, names: ['app'], withoutDns: true })
+  })
+  const network = store.get('endpoint', a)?.network ?? ''
+  const shown = () => [a, b, c, network].map((id) => names.get(id))
+  t.deepEqual(shown(), ['a', 'web', 'c', 'blue'])
+  for (const container of containers) await call('DEL', container)
+  t.deepEqual(shown(), ['a', 'web', 'c', 'blue'])
+  t.is(names.size, 0, 'the names are free for other containers')
 })
 
 test('an ADD to an existing network takes one commit and does not list the host', async (t) => {
