@@ -3,9 +3,9 @@
  * could not distinguish the two connections, and the balancer would translate the replies of both. So one of them gets
  * another source port, as in netfilter.
  *
- * The datapath tracks direct connections too (member-host.ts), and translates the later connection. Flow state
- * does so only for a member with balanced connections. It needs no entry for a UDP stream that has kept its port,
- * because the next datagram can get another.
+ * The datapath tracks direct connections too (member-host.ts), and translates the later connection. In flow
+ * state, each direct TCP connection reserves its port. A UDP stream that has kept its port needs no entry, because its
+ * next datagram can get another.
  *
  * Unlike a balanced connection, a direct one passes the router's chains.
  */
@@ -13,7 +13,7 @@ import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
 import { fragLater, fragNone } from '../../packet/flow-key.ts'
 import { etherType, ipFrag, ipProto, tpDst } from '../../packet/key-fields.ts'
 import { seeDstPortRange } from '../chain/port-range.ts'
-import { anyPort, type VirtualBalancer } from '../device/balancer.ts'
+import { anyPort, type Server, type VirtualBalancer } from '../device/balancer.ts'
 import type { VirtualRouterPort } from '../device/device.ts'
 import { keyKinds, zoneOf } from '../state/entry.ts'
 import { servedTag } from '../state/served-ports.ts'
@@ -32,11 +32,11 @@ export function isForServer(sim: Simulation, balancer: VirtualBalancer): boolean
   sim.seeProtocol()
   sim.seeLaterFragment()
   if (ipFrag(sim.work) === fragLater || isIcmpError(sim)) return true
-  const ports = balancer.portsOf(ipProto(sim.work), address)
-  return ports.includes(anyPort) || isToPort(sim, ports)
+  return isToPort(sim, balancer.portsOf(ipProto(sim.work), address))
 }
 
 function isToPort(sim: Simulation, ports: readonly number[]): boolean {
+  if (ports.includes(anyPort)) return true
   for (const port of ports) seeDstPortRange(sim, port, port)
   return ports.includes(tpDst(sim.work))
 }
@@ -49,11 +49,11 @@ export function passDirect(
   egress: VirtualRouterPort,
 ): boolean {
   // Hairpin SNAT already separates the balanced connections of a client on the member's network.
-  if (!balancer.hasFixedPorts || ingress === egress) return true
+  if (ingress === egress) return true
   const address = memberAddressOf(sim, balancer, 'dst')
   if (address === undefined) return true
   sim.seeProtocol()
-  const ports = balancer.portsOf(ipProto(sim.work), address).filter((port) => port !== anyPort)
+  const ports = balancer.portsOf(ipProto(sim.work), address)
   if (ports.length === 0) return true
   sim.seeFragment()
   if (ipFrag(sim.work) !== fragNone || !isToPort(sim, ports)) return true
@@ -63,11 +63,7 @@ export function passDirect(
 function passInFlowState(sim: Simulation, address: number, zone: Zone): boolean {
   const { context } = sim
   const member = { address, port: tpDst(sim.work) }
-  const isIpv6 = etherType(sim.work) === etherTypeIpv6
-  // Until the member has a balanced connection, one flow serves all direct ones.
-  const served = servedTag(zoneOf(zone.number, isIpv6), address, member.port)
-  sim.tag(served)
-  if (!zone.state.served.has(served)) return true
+  if (ipProto(sim.work) !== protoTcp && !isServed(sim, member, zone)) return true
   context.comeTo(zone)
   context.seeTuple(sim, sim.work, true)
   const { src, dst, ports } = context
@@ -80,4 +76,13 @@ function passInFlowState(sim: Simulation, address: number, zone: Zone): boolean 
   const reservesPort = context.protocol === protoTcp && !zone.state.isFull
   if ((holder === undefined && !reservesPort) || !mayOpen(sim)) return true
   return leaveBalanced(sim, { kind: 'new', member, stale: undefined })
+}
+
+/** Until a member's port has a balanced UDP stream, one flow serves all direct ones. */
+function isServed(sim: Simulation, { address, port }: Server, zone: Zone): boolean {
+  const isIpv6 = etherType(sim.work) === etherTypeIpv6
+  const served = servedTag(zoneOf(zone.number, isIpv6), address, port)
+  sim.seeTpDst()
+  sim.tag(served)
+  return zone.state.served.has(served)
 }

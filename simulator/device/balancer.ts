@@ -217,8 +217,6 @@ export class VirtualBalancer {
         readonly serving: Distinguisher6
       }
     | undefined
-  /** Whether any member serves a single port. */
-  readonly hasFixedPorts: boolean
   readonly #vips = new Map<number, VirtualVip[]>()
   /** The members' protocols and ports by address. */
   readonly #servers = new Map<number, Set<number>>()
@@ -234,8 +232,6 @@ export class VirtualBalancer {
       ({ protocol, address, port }) => !this.isServer(protocol, address, port),
     )
     for (const service of this.former) this.#addServer(service.protocol, service)
-    this.hasFixedPorts =
-      vips.some((vip) => vip.hasFixedPorts) || this.former.some(({ port }) => port !== anyPort)
     this.listening = new Distinguisher(this.#vips.keys())
     this.serving = new Distinguisher(this.#servers.keys())
     const wordsOf = ({ addresses }: Distinguisher) =>

@@ -1,4 +1,5 @@
-/** The ports of pool members on which clients have connections with their own address (balancer/direct.ts). */
+/** The UDP ports of pool members on which clients have streams with their own address (balancer/direct.ts). */
+import { protoUdp } from '../../packet/extract.ts'
 import { stateTag, type Tag } from '../table/tag.ts'
 import { keyKinds, type StateEntry, zoneWord } from './entry.ts'
 
@@ -25,12 +26,12 @@ export class ServedPorts {
 
   /** Counts an entry that flow state has added or removed, and pushes the tag of a newly listed port. */
   count(
-    { forward, backward, zoneNumber, protocol, lastSeenMs }: StateEntry,
+    { forward, backward, zoneNumber, lastSeenMs }: StateEntry,
     change: 1 | -1,
     tags: Tag[],
   ): void {
     if (
-      backward.zone !== zoneWord(zoneNumber, keyKinds.reverseBalance, protocol) ||
+      backward.zone !== zoneWord(zoneNumber, keyKinds.reverseBalance, protoUdp) ||
       backward.dst !== forward.src
     )
       return

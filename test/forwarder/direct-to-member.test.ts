@@ -11,10 +11,21 @@ import { endpointAt, outside, Site, type SiteEndpoint } from '../isolation/site.
 import { frameOf } from '../isolation/talk.ts'
 import { type Packet, type Protocol, replyTo, TranslatingWorld } from './translating-world.ts'
 
-function requestsOf(protocol: Protocol, member = '10.2.0.2'): readonly [Packet, Packet] {
-  const client = { at: 'a', protocol, src: '10.1.0.2', srcPort: 40_000, dstPort: 80 }
+const allPorts = (protocol: Protocol) => [
+  'pool all of lb',
+  'member all in all at=10.2.0.2:0',
+  `vip all to all at=10.9.9.3:0 protocol=${protocol}`,
+]
+
+function requestsOf(
+  protocol: Protocol,
+  member = '10.2.0.2',
+  isForAllPorts = false,
+): readonly [Packet, Packet] {
+  const dstPort = isForAllPorts ? 8080 : 80
+  const client = { at: 'a', protocol, src: '10.1.0.2', srcPort: 40_000, dstPort }
   return [
-    { ...client, dst: '10.9.9.2' },
+    { ...client, dst: isForAllPorts ? '10.9.9.3' : '10.9.9.2' },
     { ...client, dst: member },
   ]
 }
@@ -163,6 +174,21 @@ for (const ct of [true, false])
       const [balanced, direct] = requestsOf(protocol)
       exchange(t, net, [{ ...balanced, srcPort: 1 }, direct, balanced, direct], tcpSyn)
     })
+
+    for (const pool of ['one port', 'all ports'])
+      for (const first of ['direct', 'balanced'])
+        test(`the first connections to a pool for ${pool} work if the ${first} one is older: ${variant}`, (t) => {
+          const net = worldOf(ct)
+          if (pool === 'all ports') net.run(...allPorts(protocol))
+          const [balanced, direct] = requestsOf(protocol, '10.2.0.2', pool === 'all ports')
+          const requests = first === 'direct' ? [direct, balanced] : [balanced, direct]
+          const ports = exchange(t, net, requests, tcpSyn)
+          t.is(ports[0], 40_000)
+          const later = exchange(t, net, requests, tcpAck)
+          // Flow state keeps no entry for a direct UDP stream, which gets another port instead.
+          if (ct || protocol === 'tcp') t.deepEqual(later, ports)
+          t.not(later[0], later[1])
+        })
 
     if (ct || protocol === 'tcp')
       test(`an open direct connection keeps its port: ${variant}`, (t) => {
