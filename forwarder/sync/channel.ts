@@ -28,10 +28,14 @@ export const limits = {
   remembered: 1024,
   /** The number of deliveries after which a message that cannot be applied is acknowledged anyway. */
   offers: 4,
+  /** The time for which the messages of a host's previous run are ignored. The retransmissions last longer. */
+  previousRunMs: 2_000,
 } as const
 
 interface Sent {
   readonly bytes: Uint8Array
+  /** The number of records that were queued before its first one. */
+  readonly position: number
   nextMs: number
   waitMs: number
   tries: number
@@ -81,6 +85,10 @@ export interface ChannelDependencies {
 export class StateChannel {
   readonly #dependencies: ChannelDependencies
   readonly #queue: StateRecord[] = []
+  /** The number of records that have ever been queued. */
+  #queued = 0
+  /** The records that wait for the acknowledgement of those before their position. */
+  readonly #held: { readonly record: StateRecord; readonly position: number }[] = []
   readonly #sent = new Map<number, Sent>()
   #number = 0
   /** Whether records were lost, so that the host has incomplete state. */
@@ -106,23 +114,45 @@ export class StateChannel {
 
   /** Whether nothing is queued or in flight. */
   get isIdle(): boolean {
-    return this.#queue.length + this.#sent.size + this.#acks.length === 0
+    return this.#queue.length + this.#held.length + this.#sent.size + this.#acks.length === 0
   }
 
   add(record: StateRecord): void {
-    if (this.#queue.length < limits.queued) this.#queue.push(record)
+    if (this.#queue.length < limits.queued) {
+      this.#queue.push(record)
+      this.#queued++
+    } else this.#isBehind = true
+  }
+
+  /** Adds a record that must not overtake the earlier ones. Later records do not wait for it. */
+  addLast(record: StateRecord): void {
+    if (this.#held.length < limits.queued) this.#held.push({ record, position: this.#queued })
     else this.#isBehind = true
+    // The host waits for it, so the backoff of an earlier outage must not delay it.
+    for (const sent of this.#sent.values())
+      if (sent.tries > 0) Object.assign(sent, { nextMs: 0, waitMs: limits.retryMs })
+  }
+
+  /** Queues the held records whose predecessors have been acknowledged or abandoned. */
+  #release(): void {
+    const [oldest] = this.#sent.values()
+    const finished = oldest?.position ?? this.#queued - this.#queue.length
+    const first = this.#held.findIndex(({ position }) => position > finished)
+    for (const { record } of this.#held.splice(0, first < 0 ? this.#held.length : first))
+      this.add(record)
   }
 
   /** Sends queued records as far as the window allows, and pending acknowledgements. */
   flush(nowMs: number): void {
     const { epoch, counters } = this.#dependencies
+    if (this.#held.length > 0) this.#release()
     while (this.#queue.length > 0 && this.#sent.size < limits.window) {
+      const position = this.#queued - this.#queue.length
       const records = takeFitting(this.#queue)
       const number = ++this.#number
       const bytes = encode(stateMessage, { kind: 'records', epoch, number, records })
       const waitMs = limits.retryMs
-      this.#sent.set(number, { bytes, nextMs: nowMs + waitMs, waitMs, tries: 0 })
+      this.#sent.set(number, { bytes, position, nextMs: nowMs + waitMs, waitMs, tries: 0 })
       counters.sent++
       this.#dependencies.send(bytes)
     }
@@ -187,7 +217,7 @@ export class StateChannel {
   ): void {
     const { counters, take } = this.#dependencies
     const received = this.#received
-    if (!received.begin(epoch)) {
+    if (!received.begin(epoch, nowMs)) {
       counters.repeated++
       return
     }
@@ -207,14 +237,19 @@ class Received {
   epoch = 0
   /** The previous epoch, whose late messages must not be mistaken for a new run. */
   #before = 0
+  #beganMs = 0
   #highest = 0
   #numbers = new Set<number>()
   #offers = new Map<number, number>()
 
-  /** Returns whether a message belongs to the current run. A new epoch starts a new run. */
-  begin(epoch: number): boolean {
+  /**
+   * Returns whether a message belongs to the current run. A new epoch starts a new run. Epochs have no order, so one
+   * that keeps sending is the current one, even if a late message of its predecessor has displaced it.
+   */
+  begin(epoch: number, nowMs: number): boolean {
     if (epoch === this.epoch) return true
-    if (epoch === this.#before) return false
+    if (epoch === this.#before && nowMs - this.#beganMs < limits.previousRunMs) return false
+    this.#beganMs = nowMs
     this.#before = this.epoch
     this.epoch = epoch
     this.#highest = 0

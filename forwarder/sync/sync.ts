@@ -264,8 +264,11 @@ export class StateSync {
 
   #add(host: string, record: StateRecord): void {
     const channel = this.#channel(host)
-    channel?.add(record)
-    if (channel !== undefined) this.#pending.add(channel)
+    if (channel === undefined) return
+    // The end of a transfer releases the packets that wait for its records.
+    if (record.kind === 'done') channel.addLast(record)
+    else channel.add(record)
+    this.#pending.add(channel)
   }
 
   #recordOf(entry: StateEntry): StateRecord | undefined {

@@ -126,6 +126,31 @@ test('late messages of a previous run are not mistaken for those of the current 
   t.deepEqual(b.taken, [1, 11, 12])
 })
 
+test('a late message of a previous run does not silence the current run', (t) => {
+  const b = new Host(9, (bytes) => next.channel.receive(bytes, nowMs))
+  const [old, next] = [5, 6].map((epoch) => new Host(epoch, (bytes) => sent.push(bytes))) as [
+    Host,
+    Host,
+  ]
+  const sent: Uint8Array[] = []
+  let nowMs = 0
+  const deliver = () => {
+    for (const bytes of sent.splice(0)) b.channel.receive(bytes, nowMs)
+    b.channel.flush(nowMs)
+  }
+  for (const [at, host] of [next, old, next].entries()) {
+    host.channel.add(done(at))
+    host.channel.flush(nowMs)
+    deliver()
+  }
+  for (; nowMs < 30_000; nowMs += 50) {
+    next.channel.tick(nowMs)
+    deliver()
+  }
+  t.deepEqual(b.taken, [0, 1, 2])
+  t.false(next.channel.takeBehind())
+})
+
 test('a message far below the highest sequence number counts as a duplicate', (t) => {
   const sent: Uint8Array[] = []
   const a = new Host(1, (bytes) => sent.push(bytes))

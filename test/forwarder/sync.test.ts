@@ -196,6 +196,32 @@ test('a packet waits until a new agent has recovered its state', (t) => {
   ])
 })
 
+test('a packet still waits if the end of a transfer arrives before a lost message', (t) => {
+  const world = cluster(snatRules(1024, 65_535))
+  const ports = Array.from({ length: 100 }, (_, at) => open(t, world, 4000 + at))
+  for (const port of ports) world.exchange('up3', back('up3', port, synAck))
+  world.run(40_000, 250)
+  const hasLost = new Set<string>()
+  world.isBlocked = (from, to, isState) =>
+    isState && to === 'h3' && hasLost.size < hasLost.add(from).size
+  world.restart('h3')
+  world.delivered.length = 0
+  for (const port of ports) world.send('up3', back('up3', port, ack))
+  world.run(200)
+  t.is(world.delivered.filter(({ host }) => host === 'h1').length, ports.length)
+})
+
+test('the messages that a stopped agent has missed do not delay its next run', (t) => {
+  const world = cluster(snatRules(1024, 65_535))
+  world.isBlocked = (_, to) => to === 'h3'
+  open(t, world)
+  world.run(3_500)
+  world.isBlocked = () => false
+  world.restart('h3')
+  world.bind('in1', 'h3')
+  t.is(seen(world, 'in1', there(4001, syn), 100).length, 1)
+})
+
 test('connections follow a port that moves to another host', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   const port = open(t, world)
