@@ -76,13 +76,13 @@ class BalanceStage extends Stage {
     if (failed) throw new WorldError(`${kind} is refused: ${JSON.stringify(answer)}`)
   }
 
-  async serve(name: string): Promise<void> {
-    const words = ['serve', '8080', '--reply', 'name', '--name', name]
+  async serve(name: string, port = 8080): Promise<void> {
+    const words = ['serve', `${port}`, '--reply', 'name', '--name', name]
     const args = ['netns', 'exec', name, process.execPath, stationChild, ...words]
     const server = this.spawn('ip', ...args)
     if (server.stdout === null) return
     const [said] = await once(server.stdout, 'data')
-    this.#servers.set(name, Number(said))
+    if (port === 8080) this.#servers.set(name, Number(said))
   }
 
   /** Disconnects a server, so that it sends neither replies nor resets. */
@@ -219,6 +219,23 @@ export function testBalance(test: TestFn, options: BalanceOptions): void {
       writeFileSync(resume, '')
       await eventually(t, () => text, /^[ab] a b a b $/)
     })
+  })
+
+  test.serial('one source port also works for a pool that serves all ports', async (t) => {
+    const pool = { loadBalancer: 'lb', adminUp: true }
+    await stage.serve('a', 8082)
+    const [member, vip] = [addressOf(family, 1, members.a), stage.vip.replace(/9$/, '8')]
+    await stage.give('balancerPool', { id: 'all', ...pool })
+    const all = { id: 'all', pool: 'all', port: 0, adminUp: true }
+    await stage.give('poolMember', { ...all, address: member, weight: 1 })
+    await stage.give('vip', { ...all, ...pool, address: vip, protocol: 'tcp', persistence: 'none' })
+    t.teardown(async () => {
+      for (const kind of ['vip', 'poolMember', 'balancerPool'])
+        await stage.ask('DELETE', `/v1/${kind}/all`)
+    })
+    const client = `${process.execPath} ${samePortChild} tcp open 21000`
+    const replies = await stage.in('c', `${client} ${member}/8082 ${vip}/8082`)
+    t.is(replies.trim(), 'a a a a')
   })
 
   test.serial('the status shows whether the agents balance', async (t) => {
