@@ -3,7 +3,7 @@
  * runs it with the same latencies. In each row, `ours` is the real cluster and `peer` is the model.
  *
  * The agents share one machine, whose CPUs would limit the rate long before the commits do. A proxy therefore delays
- * their traffic to etcd, so that contention limits the rate, as it does when each agent has its own machine.
+ * their traffic to etcd. With only a few cores, the CPUs still limit the rate, and the comparison says little.
  */
 import { once } from 'node:events'
 import { connect, createServer, type Server, type Socket } from 'node:net'
