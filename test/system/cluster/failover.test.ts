@@ -24,6 +24,8 @@ test.before(async (t) => {
   }
   for (const engine of [h1, h2]) await serve(engine, 'replica', '--restart', 'always')
   await serve(h2, 'app', '--restart', 'always')
+  // A host publishes a name only once Docker lists the container, which can be a second after its start.
+  await eventually(t, () => countOf('app'), [1, 1])
 })
 
 test.beforeEach((t) => t.timeout(600_000))
@@ -42,15 +44,18 @@ async function bootSecond(): Promise<void> {
 test.serial('cluster status judges the tunnel between two other hosts', async (t) => {
   await must(h1, 'cluster', 'status')
   const open = await block(h3, `ip saddr ${underlayOf(1)} udp dport 4789`)
-  t.regex(
-    await must(h3, 'trace', 'client3', 'app:80'),
-    /cannot reach app:80: the tunnel to host h2/,
-  )
-  const { code, text } = await type(h1, 'midonet cluster status')
-  t.is(code, 1)
-  t.regex(text, /^h2 .* down to h3 .*between the hosts h2 and h3.*allow UDP 4789.*behind NAT/ms)
-  t.regex(await must(h1, 'status'), /PROBLEM no packet passes between the hosts h2 and h3/)
-  await open()
+  try {
+    t.regex(
+      await must(h3, 'trace', 'client3', 'app:80'),
+      /cannot reach app:80: the tunnel to host h2/,
+    )
+    const { code, text } = await type(h1, 'midonet cluster status')
+    t.is(code, 1)
+    t.regex(text, /^h2 .* down to h3 .*between the hosts h2 and h3.*allow UDP 4789.*behind NAT/ms)
+    t.regex(await must(h1, 'status'), /PROBLEM no packet passes between the hosts h2 and h3/)
+  } finally {
+    await open()
+  }
   await must(h1, 'cluster', 'status')
 })
 
