@@ -38,7 +38,7 @@ export interface PoolChoice {
   readonly isSticky: boolean
 }
 
-/** The origin of direct connections to a pool member. Only a SYN commits a TCP connection with it. */
+/** The origin of direct connections to a pool member. */
 export const directOrigin = 1
 /** A reply on a connection with a higher origin gets the sum of this and its origin as its destination MAC address. */
 export const originMac = 0x024f_0000_0000
@@ -69,4 +69,6 @@ export interface CtAction {
    * `zone ^ origin`, and replies in `zone`. It becomes the connection's mark. Like `pool`, it needs `Datapath.pools`.
    */
   readonly origin?: number
+  /** Only a SYN commits a TCP connection. Otherwise an ACK does too, as in netfilter. It needs `Datapath.pools`. */
+  readonly needsSyn?: true
 }

@@ -4,9 +4,11 @@ import type { CtAction, NatRange } from './ct.ts'
 import { formatValue, parseNumber, type Scanner } from './text-value.ts'
 
 /** Formats a `ct` action. Without arguments it is just `ct`. */
-export function formatCt({ commit, zone, mark, owner, nat, pool, origin }: CtAction): string {
+export function formatCt(action: CtAction): string {
+  const { commit, needsSyn, zone, mark, owner, nat, pool, origin } = action
   const hex = (value: number) => formatValue('hex', BigInt(value))
   const parts = commit ? ['commit'] : []
+  if (needsSyn) parts.push('needs_syn')
   if (zone !== 0) parts.push(`zone=${zone}`)
   if (mark !== undefined) parts.push(`mark=${hex(mark.value)}/${hex(mark.mask)}`)
   if (owner !== undefined) parts.push(`owner=${owner}`)
@@ -52,6 +54,8 @@ function parsePart(scanner: Scanner): Partial<CtAction> {
     }
     case 'commit':
       return { commit: true }
+    case 'needs_syn':
+      return { needsSyn: true }
     case 'zone':
       return { zone: number() }
     case 'owner':

@@ -2,7 +2,7 @@
 import type { Action } from '../../packet/action.ts'
 import { addressOf6, wordsOfAddress } from '../../packet/address6.ts'
 import type { CtAction, NatRange } from '../../packet/ct.ts'
-import { ctFlags, ctSlot, entry, natRange, slot, slotPayload } from './layout.ts'
+import { ctFlags, ctOptions, ctSlot, entry, natRange, slot, slotPayload } from './layout.ts'
 
 /** The final actions of a list. `id` is 0 if the list ends with `ct`. */
 export interface Recirculation {
@@ -49,13 +49,15 @@ export function encodeRecirculation(
   view.setUint16(at + ctSlot.recirculation, id, true)
   view.setUint32(at + ctSlot.hash, hash, true)
   if (ct === undefined) return
-  const { zone, owner, mark, origin = 0, pool } = ct
+  const { zone, owner, mark, origin = 0, pool, needsSyn } = ct
   view.setUint32(at + ctSlot.mark, mark?.value ?? 0, true)
   view.setUint32(at + ctSlot.markMask, mark?.mask ?? 0, true)
   view.setUint32(at + ctSlot.zone, zone, true)
   view.setUint32(at + ctSlot.limitZone, owner ?? zone, true)
   view.setUint32(at + ctSlot.origin, origin, true)
-  view.setUint8(at + ctSlot.hasOwner, Number(owner !== undefined))
+  const options =
+    (owner === undefined ? 0 : ctOptions.hasOwner) | (needsSyn ? ctOptions.needsSyn : 0)
+  view.setUint8(at + ctSlot.options, options)
   if (pool === undefined) return
   view.setUint32(at + ctSlot.pool, pool.id, true)
   view.setUint8(at + ctSlot.isSticky, Number(pool.isSticky))
@@ -78,6 +80,7 @@ export function decodeRecirculation(bytes: Uint8Array): readonly Action[] {
   const at = bytes[0] === slot.natRange ? entry.slotSize : 0
   const word = (offset: number): number => view.getUint32(at + offset, true)
   const flags = view.getUint8(at + ctSlot.flags)
+  const options = view.getUint8(at + ctSlot.options)
   const id = view.getUint16(at + ctSlot.recirculation, true)
   const mark = { value: word(ctSlot.mark), mask: word(ctSlot.markMask) }
   const pool = {
@@ -91,7 +94,8 @@ export function decodeRecirculation(bytes: Uint8Array): readonly Action[] {
     commit: (flags & ctFlags.commit) !== 0,
     ...((flags & ctFlags.pool) !== 0 ? { pool } : mark.mask !== 0 && { mark }),
     ...(word(ctSlot.origin) !== 0 && { origin: word(ctSlot.origin) }),
-    ...(view.getUint8(at + ctSlot.hasOwner) !== 0 && { owner: word(ctSlot.limitZone) }),
+    ...((options & ctOptions.hasOwner) !== 0 && { owner: word(ctSlot.limitZone) }),
+    ...((options & ctOptions.needsSyn) !== 0 && { needsSyn: true }),
     ...((flags & ctFlags.nat) !== 0 && { nat: at === 0 ? 'known' : decodeRange(view, flags) }),
   }
   return [

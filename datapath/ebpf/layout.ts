@@ -204,7 +204,7 @@ export const ctSlot = {
   markMask: 16,
   mark: 28,
   hash: 20,
-  hasOwner: 24,
+  options: 24,
   isSticky: 25,
   /** One less than the number of the pool's slots. */
   lastSlot: 26,
@@ -223,6 +223,8 @@ export const ctFlags = {
   hash: 64,
   pool: 128,
 } as const
+/** The bits of `ctSlot.options`. */
+export const ctOptions = { hasOwner: 1, needsSyn: 2 } as const
 /**
  * Field offsets in the payload of a `natRange` slot. The address is stored as in a flow key. `portCount` is 0
  * for a range without ports.

@@ -7,6 +7,8 @@
  * state, each direct TCP connection reserves its port. A UDP stream that has kept its port needs no entry, because its
  * next datagram can get another.
  *
+ * A connection that is older than the member is tracked from its next ACK, except if `needsSyn` applies.
+ *
  * Unlike a balanced connection, a direct one passes the router's chains.
  */
 import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
@@ -19,7 +21,7 @@ import { keyKinds, zoneOf } from '../state/entry.ts'
 import { servedTag } from '../state/served-ports.ts'
 import { swapPorts } from '../state/tuple.ts'
 import type { Zone } from '../state/zones.ts'
-import { mayOpen } from '../walk/closed-tuples.ts'
+import { mayOpen, mayStartTracking } from '../walk/closed-tuples.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIcmpError } from '../walk/walk.ts'
 import { memberAddressOf } from './addresses.ts'
@@ -33,6 +35,13 @@ export function isForServer(sim: Simulation, balancer: VirtualBalancer): boolean
   sim.seeLaterFragment()
   if (ipFrag(sim.work) === fragLater || isIcmpError(sim)) return true
   return isToPort(sim, balancer.portsOf(ipProto(sim.work), address))
+}
+
+/** Returns whether only a SYN starts a direct connection. If a member serves all ports, an ACK may be a reply to it. */
+export function needsSyn(sim: Simulation, balancer: VirtualBalancer): boolean {
+  const address = memberAddressOf(sim, balancer, 'dst')
+  const isTcp = ipProto(sim.work) === protoTcp
+  return isTcp && address !== undefined && balancer.portsOf(protoTcp, address).includes(anyPort)
 }
 
 function isToPort(sim: Simulation, ports: readonly number[]): boolean {
@@ -57,10 +66,15 @@ export function passDirect(
   if (ports.length === 0) return true
   sim.seeFragment()
   if (ipFrag(sim.work) !== fragNone || !isToPort(sim, ports)) return true
-  return passInFlowState(sim, address, ingress.router.zone)
+  return passInFlowState(sim, balancer, address, ingress.router.zone)
 }
 
-function passInFlowState(sim: Simulation, address: number, zone: Zone): boolean {
+function passInFlowState(
+  sim: Simulation,
+  balancer: VirtualBalancer,
+  address: number,
+  zone: Zone,
+): boolean {
   const { context } = sim
   const member = { address, port: tpDst(sim.work) }
   if (ipProto(sim.work) !== protoTcp && !isServed(sim, member, zone)) return true
@@ -74,8 +88,9 @@ function passInFlowState(sim: Simulation, address: number, zone: Zone): boolean 
   }
   const holder = context.watch(sim, keyKinds.reverseBalance, dst, src, swapPorts(ports))
   const reservesPort = context.protocol === protoTcp && !zone.state.isFull
-  if ((holder === undefined && !reservesPort) || !mayOpen(sim)) return true
-  return leaveBalanced(sim, { kind: 'new', member, stale: undefined })
+  if (holder === undefined && !reservesPort) return true
+  const isFirst = needsSyn(sim, balancer) ? mayOpen(sim) : mayStartTracking(sim)
+  return !isFirst || leaveBalanced(sim, { kind: 'new', member, stale: undefined })
 }
 
 /** Until a member's port has a balanced UDP stream, one flow serves all direct ones. */

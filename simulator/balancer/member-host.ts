@@ -16,6 +16,7 @@ import {
 } from '../../packet/key-fields.ts'
 import { valueAt } from '../../values/lookup.ts'
 import { sourceFor, sourceFor6 } from '../device/address.ts'
+import type { VirtualBalancer } from '../device/balancer.ts'
 import type { VirtualBridgePort, VirtualPort, VirtualRouterPort } from '../device/device.ts'
 import { originOfHost, ownOrigin } from '../device/origins.ts'
 import { balancedErrands, errands } from '../device/tunnel-key.ts'
@@ -30,7 +31,7 @@ import { balancerFor, memberAddressOf } from './addresses.ts'
 import { limits } from './balancer.ts'
 import { lookUp, lookUpAt, mayHaveMembers, returnMac, setMacs } from './balancer-ct.ts'
 import { admitsClient, admittedSource, findIngressList } from './balancer-policy.ts'
-import { isForServer, passDirect } from './direct.ts'
+import { isForServer, needsSyn, passDirect } from './direct.ts'
 import { needsHairpin } from './hairpin.ts'
 
 /** Finishes the load balancer's work on a routed packet. Returns false if the packet does not leave in this pass. */
@@ -48,7 +49,7 @@ export function passToMember(
   if (memberAddressOf(sim, balancer, 'dst') === undefined) return true
   if (memberPortOf(sim, egress)?.remote !== undefined || !isForServer(sim, balancer)) return true
   const step = frame.dstRewritten ? 'member:afterDnat' : 'member:plain'
-  return commit(sim, egress, step, trackingOf(sim, egress, directOrigin))
+  return commit(sim, egress, step, directTrackingOf(sim, egress, balancer))
 }
 
 function memberPortOf(sim: Simulation, { peer }: VirtualRouterPort): VirtualBridgePort | undefined {
@@ -107,7 +108,18 @@ function trackingOf(sim: Simulation, { router }: VirtualRouterPort, origin: numb
   return { ...lookUp(router), commit: true, origin, ...(isWorkload && ownerOf(sim)) }
 }
 
-/** Ends the pass before a port. The waypoint lacks the origin, so that the next flow serves all hosts. */
+function directTrackingOf(
+  sim: Simulation,
+  port: VirtualRouterPort,
+  balancer: VirtualBalancer,
+): CtAction {
+  return {
+    ...trackingOf(sim, port, directOrigin),
+    ...(needsSyn(sim, balancer) && { needsSyn: true }),
+  }
+}
+
+/** Ends the pass before a port. The waypoint omits how a connection starts, so that the next flow serves all hosts. */
 function commit(
   sim: Simulation,
   egress: VirtualPort,
@@ -115,7 +127,7 @@ function commit(
   action: CtAction,
   more?: Partial<Waypoint>,
 ): false {
-  const { origin: _, ...ct } = action
+  const { origin: _origin, needsSyn: _needsSyn, ...ct } = action
   sim.context.frame.outPort = egress
   sim.tag(egress.tag)
   return recirculate(sim, egress.zone, step, action, { ct, ...more }) ?? false
@@ -172,7 +184,7 @@ export function receiveDirect(sim: Simulation, port: VirtualPort, fromHost: stri
   const link = port.kind === 'bridge' && !sim.simulatesFullPath ? linkOf(sim, port) : undefined
   const balancer = link && balancerFor(link.router, sim.work)
   if (link === undefined || balancer === undefined || !isForServer(sim, balancer)) return true
-  return commit(sim, port, 'member:plain', trackingOf(sim, link, directOrigin), { fromHost })
+  return commit(sim, port, 'member:plain', directTrackingOf(sim, link, balancer), { fromHost })
 }
 
 /** Handles a reply that the member's host has returned. */

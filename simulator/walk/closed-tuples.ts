@@ -22,6 +22,11 @@ export function mayOpen(walk: Walk): boolean {
   return (tcpFlags(walk.work) & tcpOpening) === tcpSyn
 }
 
+/** Returns whether tracking can start at the packet. As in netfilter, an ACK picks up an established connection. */
+export function mayStartTracking(walk: Walk): boolean {
+  return mayOpen(walk) || (tcpFlags(walk.work) & tcpOpening) === tcpAck
+}
+
 /** Returns the closed connection that has been idle for longer. */
 export function longerSpent(entry: StateEntry | undefined, other: StateEntry): StateEntry {
   return entry === undefined || other.lastSeenMs < entry.lastSeenMs ? other : entry

@@ -146,9 +146,8 @@ export class ConnectionTable implements Connections {
 
   /** Returns the action for a new connection, or undefined if it creates none. */
   #resolve(action: CtAction, packet: PacketConnection, flowKey: FlowKey): CtAction | undefined {
-    const { origin, pool } = action
-    if (origin === directOrigin && protocolOf(packet) === protoTcp && !isOpening(packet))
-      return undefined
+    const { needsSyn, pool } = action
+    if (needsSyn && protocolOf(packet) === protoTcp && !isOpening(packet)) return undefined
     if (pool === undefined) return action
     const tuple = tupleOfKey(packet.key, packet.isLow)
     const nat = this.pools.choose(pool, tuple, etherType(flowKey) === etherTypeIpv6)

@@ -200,6 +200,38 @@ for (const ct of [true, false])
         t.deepEqual(exchange(t, net, requests, tcpAck), ports)
       })
 
+    if (ct || protocol === 'tcp')
+      test(`a connection keeps its port when its server joins the pool: ${variant}`, (t) => {
+        const net = worldOf(ct)
+        const [balanced, direct] = requestsOf(protocol)
+        net.run(...departures['when the member is removed'])
+        for (const flags of [tcpSyn, tcpAck]) exchange(t, net, [direct], flags)
+        net.run('member far1 in far at=10.2.0.2:80')
+        exchange(t, net, [direct], tcpAck)
+        const ports = [direct.srcPort, ...exchange(t, net, [balanced], tcpSyn)]
+        t.not(ports[1], ports[0])
+        t.deepEqual(exchange(t, net, [direct, balanced], tcpAck), ports)
+      })
+
+    if (protocol === 'tcp')
+      test(`a member for all ports has no entry for its own connections: ${variant}`, (t) => {
+        const net = worldOf(ct)
+        net.run(...allPorts(protocol))
+        const [, direct] = requestsOf(protocol)
+        const own = { ...replyTo(direct), at: 'far1' }
+        for (const flags of [tcpSyn, tcpAck]) exchange(t, net, [own], flags)
+        t.is(net.world.forwarder.topology.state.size, 0)
+        t.deepEqual([...(net.world.datapath.connections?.list(() => true) ?? [])], [])
+      })
+
+    test(`both connections survive a killed agent: ${variant}`, (t) => {
+      const net = worldOf(ct)
+      const ports = exchange(t, net, requestsOf(protocol), tcpSyn)
+      exchange(t, net, requestsOf(protocol), tcpAck)
+      net.world.restart()
+      t.deepEqual(exchange(t, net, requestsOf(protocol), tcpAck), ports)
+    })
+
     test(`a direct connection passes the router's chains in both directions: ${variant}`, (t) => {
       const net = worldOf(ct)
       net.run(

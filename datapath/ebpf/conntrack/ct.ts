@@ -34,6 +34,7 @@ import {
   connection,
   connectionKey,
   ctFlags,
+  ctOptions,
   ctSlot,
   datagram,
   numbers,
@@ -293,7 +294,7 @@ function emitSyncOther(a: Assembler): void {
  * Handles a packet without a connection.
  *
  *   if (the packet cannot start a connection) return invalid
- *   if (!action.commit) return new
+ *   if (!action.commit || (action.needsSyn && TCP without SYN)) return new
  *   otherKey = reversed tuple; apply NAT to it; check the zone's limit
  *   remove old entries under both keys; insert the reply entry, then the original entry
  */
@@ -303,8 +304,9 @@ function emitNew(a: Assembler): void {
   a.load(u8, r1, ctAction, ctSlot.flags)
   a.op('and', r1, ctFlags.commit)
   a.when(r1, 'eq', 0, '.unknown')
-  a.load(u32, r1, ctAction, ctSlot.origin)
-  a.when(r1, 'ne', directOrigin, '.commits')
+  a.load(u8, r1, ctAction, ctSlot.options)
+  a.op('and', r1, ctOptions.needsSyn)
+  a.when(r1, 'eq', 0, '.commits')
   a.load(u32, r1, fp, local.protocol)
   a.when(r1, 'ne', protoTcp, '.commits')
   unlessOpening(a, '.unknown')

@@ -1,7 +1,8 @@
 /**
  * A client that connects to several servers from one source port: `tcp|udp open|closed|FILE PORT ADDRESS/PORT…`. It
  * prints each reply, or `-` for none. With `open`, the connections stay open and are used again at the end. With a
- * file, all but the first are used again once that file exists.
+ * file, all but the first are used again once that file exists. A file among the servers does the same for the
+ * connections before it.
  */
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
@@ -46,15 +47,23 @@ async function exchange({ send, reply }: Client): Promise<void> {
   process.stdout.write(`${String(data).trim()} `)
 }
 
+async function resume(file: string, clients: readonly Client[]): Promise<void> {
+  await waitFor(file, () => existsSync(file), true)
+  for (const client of clients) await exchange(client)
+}
+
 const kept: Client[] = []
 for (const server of servers) {
+  if (server.startsWith('/')) {
+    await resume(server, kept)
+    continue
+  }
   const [host = '', port] = server.split('/')
   const client = await open(host, Number(port))
   await exchange(client)
   if (mode === 'closed') client.close()
   else kept.push(client)
 }
-const isHeld = mode.startsWith('/')
-if (isHeld) await waitFor(mode, () => existsSync(mode), true)
-for (const client of kept.slice(isHeld ? 1 : 0)) await exchange(client)
+if (mode.startsWith('/')) await resume(mode, kept.slice(1))
+else for (const client of kept) await exchange(client)
 for (const client of kept) client.close()

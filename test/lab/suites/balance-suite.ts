@@ -126,16 +126,24 @@ class BalanceStage extends Stage {
     return said.trim().split(/ (?!E)/)
   }
 
+  /** Starts a program in the station `c`, and returns a function that reads its output so far. */
+  startClient(...words: readonly string[]): () => string {
+    let text = ''
+    this.spawn('ip', 'netns', 'exec', 'c', process.execPath, ...words).stdout?.on(
+      'data',
+      (chunk) => {
+        text += chunk
+      },
+    )
+    return () => text
+  }
+
   /** A socket that sends to the VIP until the test ends; resolves at its first reply or error. */
   async talk(t: ExecutionContext, over: 'tcp' | 'udp'): Promise<Talk> {
     const stopFile = `${this.dir}/stop-${++this.#talks}`
     t.teardown(() => writeFileSync(stopFile, ''))
-    const words = [process.execPath, stationChild, 'talk', over, this.vip, '80', stopFile]
-    let text = ''
-    this.spawn('ip', 'netns', 'exec', 'c', ...words).stdout?.on('data', (chunk) => {
-      text += chunk
-    })
-    const talk = () => text.replaceAll('- ', '').trim()
+    const text = this.startClient(stationChild, 'talk', over, this.vip, '80', stopFile)
+    const talk = () => text().replaceAll('- ', '').trim()
     await waitFor('the first reply', talk, /./)
     return talk
   }
@@ -209,15 +217,24 @@ export function testBalance(test: TestFn, options: BalanceOptions): void {
 
     // One direct connection has got another port, which must outlast the change of its member.
     const resume = `${stage.dir}/resume`
-    const words = [process.execPath, samePortChild, 'tcp', resume, `${port}`, ...vip, ...direct]
-    let text = ''
-    stage.spawn('ip', 'netns', 'exec', 'c', ...words).stdout?.on('data', (chunk) => {
-      text += chunk
-    })
-    await eventually(t, () => text, /^[ab] a b $/)
+    const text = stage.startClient(samePortChild, 'tcp', resume, `${port}`, ...vip, ...direct)
+    await eventually(t, text, /^[ab] a b $/)
     await withPort(stage, 8081, async () => {
       writeFileSync(resume, '')
-      await eventually(t, () => text, /^[ab] a b a b $/)
+      await eventually(t, text, /^[ab] a b a b $/)
+    })
+  })
+
+  test.serial('a connection keeps its source port when its server joins the pool', async (t) => {
+    for (const name of Object.keys(members)) await stage.serve(name, 8083)
+    const direct = Object.values(members).map((n) => `${addressOf(family, 1, n)}/8083`)
+    const joined = `${stage.dir}/joined`
+    const steps = [...direct, joined, `${stage.vip}/80`]
+    const text = stage.startClient(samePortChild, 'tcp', 'open', '22000', ...steps)
+    await eventually(t, text, 'a b ')
+    await withPort(stage, 8083, async () => {
+      writeFileSync(joined, '')
+      await eventually(t, text, /^a b a b ([ab]) a b \1 $/)
     })
   })
 

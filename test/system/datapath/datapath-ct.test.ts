@@ -62,6 +62,23 @@ function install(net: Net, port: number, match: string, actions: string): number
 
 testCt(test, restore)
 
+test.serial('an ACK commits a connection unless the action needs a SYN', (t) => {
+  const cases = [
+    ['commit', tcpAck, 'established reply'],
+    ['commit,needs_syn', tcpAck, 'new'],
+    ['commit,needs_syn', tcpSyn, 'established reply'],
+  ] as const
+  for (const [words, flags, state] of cases) {
+    const ct = new CtNet(restore())
+    t.is(ct.through(`${words},origin=1`, tcp(there, flags))?.state, 'new')
+    t.like(
+      [...current.flows()][0]?.actions?.[0],
+      ct.net.actions(`ct(${words},zone=${ct.zone})`)[0] ?? {},
+    )
+    t.is(ct.through('', tcp(turned(there), flags | tcpAck))?.state, state, `${words} ${flags}`)
+  }
+})
+
 test.serial('the kernel chooses the member that a trace predicts, also after a change', (t) => {
   const ct = new CtNet(restore())
   const chosen = new Map<string, number[]>()
