@@ -453,8 +453,8 @@ export class Forwarder {
   }
 
   /** Returns the traffic that was denied since the last call. A denied reply is reported as its connection. */
-  takeDenials(): readonly Denial[] {
-    return this.#delivery.denials.take(this.#now())
+  takeDenials(isDue = false): readonly Denial[] {
+    return this.#delivery.denials.take(this.#now(), isDue)
   }
 
   /** Returns and clears the member health results that differ from the store. */

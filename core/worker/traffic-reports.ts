@@ -30,7 +30,7 @@ export class TrafficReports {
   /** Sends a report if a part of it is due, or with `isForced`. */
   flush(isForced = false): void {
     const { traffic, tls } = this.#forwarder
-    const denials = this.#forwarder.takeDenials()
+    const denials = this.#forwarder.takeDenials(isForced)
     const serverNames = tls.names.take(isForced)
     // A server name needs the route of its connection, and a denial may belong to the later leg of one.
     const needsRoutes = denials.length + serverNames.length > 0

@@ -297,9 +297,9 @@ export class Denials {
     }
   }
 
-  /** Returns the denials since the last call, at most once a second. */
-  take(nowMs: number): readonly Denial[] {
-    if (this.#changed.size === 0 || nowMs < this.#nextTakeMs) return none
+  /** Returns the denials since the last call, at most once a second unless `isDue` is set. */
+  take(nowMs: number, isDue = false): readonly Denial[] {
+    if (this.#changed.size === 0 || (!isDue && nowMs < this.#nextTakeMs)) return none
     this.#nextTakeMs = nowMs + limits.countMs
     const report = [...this.#changed].map(({ place, tally, role, ...denial }) =>
       asConnection(denial, role),

@@ -1,5 +1,6 @@
 /** Recording of denied traffic: source, destination, rule and packet count. A scan costs no more than one flow. */
 import test from 'ava'
+import { TrafficReports } from '../../core/worker/traffic-reports.ts'
 import { type Denial, limits } from '../../forwarder/observe/denials.ts'
 import type { RuleAction } from '../../topology/model.ts'
 import { frame } from '../packet/frame.ts'
@@ -70,6 +71,23 @@ function reported(world: World): readonly Denial[] {
 function sum(denials: readonly Denial[]): number {
   return denials.reduce((total, { packets }) => total + packets, 0)
 }
+
+test('a query gets the denials that wait for the next report', (t) => {
+  const here = world()
+  const ports: number[] = []
+  const reports = new TrafficReports(
+    here.forwarder,
+    { hasSensor: false, epoch: 1 },
+    ({ denials }) => ports.push(...denials.map(({ port }) => port)),
+  )
+  for (const port of [81, 82]) {
+    here.send('i1', tcp(1, 2, port))
+    reports.flush()
+  }
+  t.deepEqual(ports, [81])
+  reports.read(undefined)
+  t.deepEqual(ports, [81, 82])
+})
 
 test('a denied connection is reported with its rule, and each attempt is counted', (t) => {
   const here = world()
