@@ -116,6 +116,8 @@ export function updateFile(
     const isLocked = hold(fd)
     const before = readText(fd)
     if (before === undefined) return true
+    // The process that has truncated the file would write over the start of the new lines, and leave the rest.
+    if (!isLocked && before === '') return false
     const after = update(before)
     if (isLocked) replaceText(fd, before, after)
     else if (after.startsWith(before)) appendFileSync(path, bytesOf(after.slice(before.length)))

@@ -36,6 +36,7 @@ import {
   writeNames,
 } from './registry.ts'
 import { NameServer, type NameTable, type Sandboxes } from './server.ts'
+import { StartingFiles } from './starting.ts'
 
 /** Intervals and size limits of the name synchronization. */
 export const limits = {
@@ -78,6 +79,7 @@ export class NameSync {
   readonly loop: Loop
   readonly #dependencies: NameSyncDependencies
   readonly #findings: Findings
+  readonly #starting: StartingFiles
   /** The containers whose names the last pass needed. The value is undefined if Docker has not described one. */
   #known: ReadonlyMap<string, Container | undefined> = new Map()
   /** The containers whose files may have the agent's lines, or undefined before the first pass. */
@@ -93,6 +95,7 @@ export class NameSync {
     const { state, docker, containers } = dependencies
     this.#dependencies = dependencies
     this.#findings = scope.findings()
+    this.#starting = new StartingFiles(scope)
     this.loop = scope.loop({
       name: 'container-names',
       firstMs: limits.changeMs,
@@ -111,8 +114,8 @@ export class NameSync {
   }
 
   /** Writes the hosts file of a container that joins a network, before its first process can look up a name. */
-  prepareNames({ bridge }: Network, container: Container): void {
-    const { state: context, docker, files } = this.#dependencies
+  prepareNames({ bridge }: Network, container: Container, endpoint: string): void {
+    const { state: context, docker, files, containers } = this.#dependencies
     const remote = files && remoteContainers(context, this.#dependencies.liveness)
     if (files === undefined || !remote?.get(bridge)?.length) return
     // The networks that the container has yet to join may have only their names.
@@ -121,7 +124,12 @@ export class NameSync {
       ...attachment,
       id: attachment.id || (ids.get(attachment.name) ?? ''),
     }))
-    this.#updateFile(files, context, { ...container, networks }, remote, true)
+    this.#starting.add({
+      id: container.id,
+      endpoint,
+      hostsFile: containers.directory.hostsFileOf(container.id),
+      write: () => this.#updateFile(files, context, { ...container, networks }, remote, true),
+    })
   }
 
   async #pass(): Promise<number> {
@@ -204,6 +212,12 @@ export class NameSync {
   async #updateFiles(context: DriverState): Promise<boolean> {
     const { files, docker } = this.#dependencies
     const listed = docker.containers
+    // Docker lists a container with its new endpoint once it runs. A failed start deletes the endpoint.
+    const started = this.#starting.retain(
+      ({ endpoint }) =>
+        context.store.get('endpoint', endpoint) !== undefined &&
+        !listed?.some(({ endpoints }) => endpoints.some(({ id }) => id === endpoint)),
+    )
     if (files === undefined || listed === undefined) return true
     const remote = remoteContainers(context, this.#dependencies.liveness)
     const written = new Set<string>()
@@ -214,7 +228,7 @@ export class NameSync {
       const isMember = length > 0
       if (length > limits.entries)
         this.#problem = { code: 'dns-entry-limit', limit: limits.entries, entries: length }
-      if (!isMember && this.#written?.has(id) === false) continue
+      if (!isMember && this.#written?.has(id) === false && !started.has(id)) continue
       // If the store lacks a container's endpoint, it cannot prove that any of the entries is obsolete.
       const isMissing = (endpoint: string) =>
         context.store.get('endpoint', endpoint) === undefined &&

@@ -57,7 +57,7 @@ export async function joinCall(context: CallContext, body: unknown): Promise<obj
     if (owner.container !== undefined) {
       const repair = typeof filters === 'string' ? undefined : repairOf(owner, filters)
       if (repair !== undefined) context.report(repair)
-      nameSync.prepareNames(network, owner.container)
+      nameSync.prepareNames(network, owner.container, id)
     }
     return joinResponse(context, endpoint, network, link)
   })

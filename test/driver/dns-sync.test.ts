@@ -20,6 +20,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { codesOf, scopeOf } from '../runtime/scope.ts'
 import { manualClock } from '../runtime/virtual-clock.ts'
+import { eventually } from '../wait.ts'
 import { contextOf, dockerId, dockerNetwork } from './agent.ts'
 import { FakeDocker } from './fake-docker.ts'
 import { FakeLiveness } from './fake-liveness.ts'
@@ -233,10 +234,42 @@ test('a container has remote names before it starts, except those that its engin
   const network = h1.context.store.get('network', networks.h1)
   h1.engine.add(dockerId(10), 'web-1', networks.h1, '', ['web'])
   const stored = JSON.parse(readFileSync(h1.engine.file(dockerId(10), 'config.v2.json'), 'utf8'))
-  if (network !== undefined) h1.names.prepareNames(network, readContainer(dockerId(10), stored))
+  if (network !== undefined)
+    h1.names.prepareNames(network, readContainer(dockerId(10), stored), dockerId(110))
   const text = h1.engine.hosts(dockerId(10))
   t.regex(text, /10\.7\.0\.21 db /)
   t.regex(text, /10\.7\.0\.20 web-2 [0-9a-f]{12} #/, 'the local engine resolves the name web')
+})
+
+test('names are restored while Docker rebuilds the file, but a removed one does not return later', async (t) => {
+  const { store, h1, h2 } = await start(t)
+  await h2.run(20, 'db')
+  await h2.sync()
+  const network = store.get('network', networks.h1)
+  const prepare = async (number: number) => {
+    const id = await h1.run(number, `web${number}`)
+    const stored = JSON.parse(readFileSync(h1.engine.file(id, 'config.v2.json'), 'utf8'))
+    if (network !== undefined)
+      h1.names.prepareNames(network, readContainer(id, stored), dockerId(number + 100))
+    return id
+  }
+  const rebuild = async (id: string) => {
+    writeFileSync(h1.engine.file(id, 'hosts'), own)
+    await eventually(t, () => h1.engine.hosts(id), / db /)
+  }
+  await h1.sync()
+  const [running, failed, starting] = [await prepare(10), await prepare(11), await prepare(12)]
+  // Docker does not list a container before its start.
+  h1.engine.containers.splice(1)
+  await store.transact((draft) => {
+    for (const number of [111, 120]) deleteEndpoint(draft, dockerId(number))
+  })
+  await h1.sync()
+  writeFileSync(h1.engine.file(failed, 'hosts'), own)
+  // The kernel reports the changes of all files in their order.
+  await rebuild(starting)
+  await rebuild(starting)
+  t.deepEqual([h1.engine.hosts(running), h1.engine.hosts(failed)], [own, own])
 })
 
 test('invalid names are not published, and leftovers of an earlier version are removed', async (t) => {

@@ -171,3 +171,12 @@ test('opening a locked file blocks until the update is complete', async (t) => {
   await ended
   t.is(read, 'after!')
 })
+
+test('a file that another process has truncated is left to it, unless it can be locked', (t) => {
+  const path = fileOf(t, '')
+  const addWeb = (text: string) => withEntries(text, wanted([web]))
+  t.false(updateFile(path, () => false, addWeb))
+  t.is(readFileSync(path, 'utf8'), '')
+  t.true(updateFile(path, () => true, addWeb))
+  t.is(readFileSync(path, 'utf8'), addWeb(''))
+})

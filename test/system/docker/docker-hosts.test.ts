@@ -141,6 +141,17 @@ test.serial('containers resolve remote names from their first process onwards', 
   const once = ['run', '--rm', '--network', 'shop', image, 'ping', '-c', '1', '-W', '5', 'db']
   const { code, stderr } = await engine(0).docker(...once)
   t.is(code, 0, stderr)
+  // Without an external DNS server, a lookup is repeated until the agent answers, which would hide a missing line.
+  const hosts = await engine(0).mustDocker(
+    'run',
+    '--rm',
+    '--network',
+    'shop',
+    image,
+    'cat',
+    '/etc/hosts',
+  )
+  t.regex(hosts, / db1 db /)
   const names = await eventually(t, () => namesOf(0, 'back0'), having('back1'))
   t.false(names.includes('db'), 'it is on another network')
 })
