@@ -27,12 +27,10 @@ import {
   etherType,
   flagsWord,
   inPort,
-  ipDst,
   ipDstWord,
   ipFrag,
   ipHeaderWord,
   ipProto,
-  ipSrc,
   ipSrcWord,
   isEthDstMulticast,
   portsWord,
@@ -47,6 +45,7 @@ import { readKey } from '../../simulator/device/tunnel-key.ts'
 import type { Reason } from '../../simulator/explain/reason.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import type { FlowInstaller } from '../flow/installer.ts'
+import { covers } from '../flow/masks.ts'
 import type { Flow } from '../flow/table.ts'
 import type { Points, Role } from './points.ts'
 
@@ -259,14 +258,15 @@ export class Denials {
     { key, mask, guard, stats }: InstalledFlow,
     sim: Simulation,
   ): void {
-    const isOfOne = ipSrc(mask) === 0xffff_ffff && ipDst(mask) === 0xffff_ffff
     // A flow that replies can also match has no meaningful count.
     const isInPart = (sim.isObserved || sim.check !== undefined) && isTcpOpening(key, mask)
     const isDenied = sim.outcome === 'drop' || isInPart
     const reason = reasonOf(sim)
     if (flow === undefined || guard !== undefined || !isDenied) return
     if (!isRemembered(key, reason)) return
-    const known = this.#know(key, sim, reason, isOfOne, flow.usedMs)
+    // The key of a wider flow has zeros in place of a part of the connection, such as its port.
+    seeConnection(key, sim)
+    const known = this.#know(key, sim, reason, covers(mask, sim.mask), flow.usedMs)
     this.#flows.expireWhenIdle(flow)
     this.#startCounting(known, flow, stats.packets)
   }

@@ -236,5 +236,21 @@ test('a new agent continues counting from the installed flows', (t) => {
     for (let n = 0; n < 3; n++) here.send('i1', tcp(1, 2, 22, 4100 + n))
   })
   for (let n = 0; n < 4; n++) here.send('i1', tcp(1, 2, 22, 4200 + n))
-  t.is(sum(reported(here)), 4, 'packets between the two agents are not counted')
+  const denials = reported(here)
+  t.is(sum(denials), 4, 'packets between the two agents are not counted')
+  t.like(denials, [{ src: '10.0.0.1', dst: '10.0.0.2', protocol: 6, port: 22 }])
+})
+
+test('a new agent does not take a wide flow for one connection, although it has both addresses', (t) => {
+  const here = world()
+  const condition = { src: { is: '10.0.0.1/32' }, dst: { is: '10.0.0.2/32' } }
+  here.put(
+    put('rule', { id: 'pair', chain: 'group', position: 0, condition, action: { kind: 'drop' } }),
+  )
+  for (let n = 0; n <= limits.perPort; n++) here.send('i1', tcp(1, 2, 1000 + n))
+  here.restart()
+  const { upcalls } = here.datapath.counters()
+  here.send('i1', tcp(1, 2, 22))
+  t.is(here.datapath.counters().upcalls, upcalls)
+  t.like(reported(here), [{ src: '', dst: '', protocol: 0, port: 0, by: 'pair', packets: 1 }])
 })
