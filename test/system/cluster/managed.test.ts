@@ -1,6 +1,7 @@
 /** The life of a cluster of five real engines. Connections that are opened along the way must survive all of it. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
+import { parseToken } from '../../../cluster/token.ts'
 import { must } from '../../lab/cluster/commands.ts'
 import {
   type DockerCluster,
@@ -153,10 +154,13 @@ test.serial('a token can expire and be revoked, and identifies its cluster', asy
   const [one, other] = [at('h1'), at('h3')]
   const brief = await must(one, 'cluster', 'token', '--ttl', '1s', '-q')
   const revoked = await must(one, 'cluster', 'token', '-q')
-  const id = revoked.split('_')[3] ?? ''
+  const { id } = parseToken(revoked)
   t.true((await must(one, 'cluster', 'token', 'list')).includes(id))
   await must(one, 'cluster', 'token', 'revoke', id)
   await refuses(t, other, ['cluster', 'join', revoked], /was revoked; get a new one/)
+  const isListed = async () =>
+    (await must(one, 'cluster', 'token', 'list')).includes(parseToken(brief).id)
+  await eventually(t, isListed, false)
   await refuses(t, other, ['cluster', 'join', brief], /has expired/)
   await refuses(
     t,
