@@ -263,6 +263,13 @@ export class Member implements ActiveMember {
     return until(this.changes, () => !this.hasSeat, { withinMs, signal, clock })
   }
 
+  /** Like `untilUnseated`, but also resolves with true as soon as the seat has the current address of this host. */
+  untilSeatIsCurrent(withinMs: number): Promise<boolean> {
+    const { signal, clock } = this.#scope
+    const isCurrent = () => !this.hasSeat || !this.#isListedWrongly
+    return until(this.changes, isCurrent, { withinMs, signal, clock })
+  }
+
   /** Whether this member may change etcd's process and the roster. */
   get #isActive(): boolean {
     return !this.#isPaused && !this.#scope.signal.aborted

@@ -19,8 +19,12 @@ import { confirmLostQuorum, type Standing } from '../recovery/standing.ts'
 import { ports } from '../roster.ts'
 import { hasTwinAt } from './twin.ts'
 
-/** The time that the store of a host needs to connect after its cluster has a quorum. */
-const connectMs = 5_000
+const limits = {
+  /** The time that the store of a host needs to connect after its cluster has a quorum. */
+  connectMs: 5_000,
+  /** The time that the controller needs to publish a new address, including an election. */
+  publishMs: 20_000,
+} as const
 
 type RequestOf<K> = Extract<ClusterRequest, { readonly operation: K }>
 
@@ -106,10 +110,13 @@ async function checkPeers(member: Member, own: Place, given: readonly string[]):
   return peers
 }
 
-/** Waits until the store works, and starts a new generation if the voters cannot find each other. @throws ApiError */
+/**
+ * Waits until the store works and the roster has this host's address. Starts a new generation if the voters cannot
+ * find each other. @throws ApiError
+ */
 export async function reconnect(member: Member, report: Report): Promise<void> {
   const own = publicAddressOf(member.membership)
-  if (member.store?.problem === undefined) return
+  if (member.store?.problem === undefined) return await awaitRoster(member, report)
   report('looking for the other hosts')
   const standings = await confirmLostQuorum(member)
   if (standings === undefined) return await awaitStore(member, report)
@@ -143,9 +150,19 @@ export async function reconnect(member: Member, report: Report): Promise<void> {
 }
 
 async function awaitStore(member: Member, report: Report): Promise<void> {
-  const pace = { everyMs: 100, withinMs: connectMs }
-  if (await poll(member.host, pace, () => member.store?.problem === undefined)) return
+  const pace = { everyMs: 100, withinMs: limits.connectMs }
+  if (await poll(member.host, pace, () => member.store?.problem === undefined))
+    return await awaitRoster(member, report)
   report(
     'warning: the cluster has a quorum, but this host has not reached it yet; see midonet status',
+  )
+}
+
+/** Tokens and joining hosts take the addresses of the voters from the roster. */
+async function awaitRoster(member: Member, report: Report): Promise<void> {
+  if (await member.untilSeatIsCurrent(limits.publishMs)) return
+  report(
+    'warning: the cluster still lists the previous address of this host; ' +
+      'check midonet cluster status before you create a token',
   )
 }

@@ -1,5 +1,6 @@
 /** Copies of a member, new addresses, and hosts behind 1:1 NAT. Each printed remedy is run. */
 import test from 'ava'
+import { parseToken } from '../../../cluster/token.ts'
 import { block, must, mustType, obey, outputOf } from '../../lab/cluster/commands.ts'
 import {
   type Machine,
@@ -216,6 +217,17 @@ test.serial(
     await waitForHealth([h1, h2])
   },
 )
+
+test.serial('a token names the new address as soon as the command has returned', async (t) => {
+  const [h1] = makeMachines(t, 1)
+  await startCluster(h1)
+  // The controller's first pass races with the host's new record, so one move may succeed by chance.
+  for (const address of [21, 22, 23, 24, 25, 26].map((last) => `192.168.77.${last}`)) {
+    await h1.stage.sh(`ip address add ${address}/24 dev under0`)
+    t.notRegex(await mustType(h1, 'midonet', 'cluster', 'address', address), /warning/)
+    t.deepEqual(parseToken(await must(h1, 'cluster', 'token', '-q')).addresses, [address])
+  }
+})
 
 test.serial(
   'a host whose link fails takes its address on another link, and is no copy',
