@@ -196,7 +196,8 @@ async function crowd([host = '', port, count]: readonly string[]): Promise<strin
       seen.push(String(greeting).trim().split(' ')[2] ?? '')
     }
   }
-  await Promise.allSettled(Array.from({ length: limits.atOnce }, turn))
+  const noteError = (error: unknown) => seen.push(describeError(error))
+  await Promise.all(Array.from({ length: limits.atOnce }, () => turn().catch(noteError)))
   for (const [at, socket] of sockets.entries()) {
     if (socket.connecting || socket.destroyed) socket.destroy()
     else socket.resetAndDestroy()

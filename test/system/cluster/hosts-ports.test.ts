@@ -87,7 +87,10 @@ function topology() {
 /** Opens `count` concurrent connections and returns the source ports that the server saw. */
 async function open(station: string, count: number): Promise<readonly string[]> {
   const command = `${process.execPath} ${stationChild} crowd ${outside} 7000 ${count}`
-  return (await hosts.in(station, command)).split(/\s/).filter((word) => /^\d+$/.test(word))
+  const output = await hosts.in(station, command)
+  const errors = output.match(/error \S+/g)
+  if (errors !== null) throw new Error(`connections of ${station} failed: ${errors.join(', ')}`)
+  return output.split(/\s/).filter((word) => /^\d+$/.test(word))
 }
 
 /** Waits until all resets have come through; a connection whose end no agent saw lives for hours. */
