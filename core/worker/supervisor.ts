@@ -16,12 +16,13 @@ import { Progress } from '../../runtime/progress.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { orAfter } from '../../runtime/wait.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
-import type { Change, Revision, Store } from '../../topology/store/store.ts'
+import type { Change, ChangeBatch, Revision, Store } from '../../topology/store/store.ts'
 import { encryptedZone } from '../../topology/tunnel.ts'
 import { errorMessage, withTimeout } from '../../values/error.ts'
 import { AppliedMark } from './applied-mark.ts'
 import { closeLeakedDescriptors } from './leaked-descriptors.ts'
 import { LearnedStateWriter } from './learned-state.ts'
+import { LeaseGrace } from './lease-grace.ts'
 import { Reach } from './reach.ts'
 import type {
   WorkerData,
@@ -48,6 +49,8 @@ export const limits = {
   youngGenerationMb: 6,
   /** The time for which the worker keeps devices that have become unreachable. A network is often used again soon. */
   shrinkMs: 60_000,
+  /** The time that hosts have to restore their ephemeral objects after a stall of etcd. */
+  graceMs: 5_000,
 } as const
 
 /** The forwarding worker timed out, is not running, rejected the input of a call, or failed in a call. */
@@ -116,6 +119,8 @@ export class WorkerSupervisor {
   readonly #loop: Loop
   readonly #reach: Reach
   readonly #shrinking: Loop
+  readonly #grace = new LeaseGrace()
+  readonly #graceEnd: Loop
   readonly #started: Promise<void>
   #allowStart = () => {}
   #resolved: () => readonly ResolvedAddress[] = () => []
@@ -159,12 +164,22 @@ export class WorkerSupervisor {
     this.#shrinking = scope.loop({
       name: 'forwarding-reach',
       firstMs: idle,
-      pass: () => this.#send(this.#reach.shrink()),
+      pass: () => {
+        // The store lacks the objects that are in their grace period, so they would count as unreachable.
+        if (this.#grace.isActive) return limits.graceMs
+        this.#send(this.#reach.shrink())
+        return idle
+      },
+    })
+    this.#graceEnd = scope.loop({
+      name: 'forwarding-grace',
+      firstMs: idle,
+      pass: () => this.#send(this.#reach.follow(this.#grace.end())),
     })
     scope.watch({
       name: 'forwarding-changes',
       source: store,
-      handle: ({ changes, revision }) => this.#send(this.#reach.follow(changes), revision),
+      handle: (batch) => this.#follow(batch),
       // A new worker receives the whole topology.
       resync: async () => void (await this.#worker?.terminate()),
     })
@@ -308,6 +323,8 @@ export class WorkerSupervisor {
       )
     })
     this.#sent = store.revision
+    // The snapshot does not have the expired objects.
+    this.#grace.end()
     const changes = this.#reach.restart().filter((change) => isAllowed(change, settings))
     this.#post({ kind: 'snapshot', batch: { revision: store.revision, changes }, resolved })
     if (!(await isReady))
@@ -325,6 +342,11 @@ export class WorkerSupervisor {
     this.#restarts++
     // If the worker never became ready, its pass fails and the loop backs off.
     if (wakeFd !== undefined) this.#loop.within(limits.restartMs)
+  }
+
+  #follow(batch: ChangeBatch): void {
+    this.#send(this.#reach.follow(this.#grace.follow(batch)), batch.revision)
+    if (batch.isExpiryAfterStall) this.#graceEnd.within(limits.graceMs)
   }
 
   #send(reached: readonly Change[], revision = this.#sent): void {

@@ -1,15 +1,20 @@
 /** The supervisor's view of a forwarding worker that fails and restarts. The test plays the worker's part. */
 import { EventEmitter } from 'node:events'
 import { openSync } from 'node:fs'
-import test from 'ava'
+import test, { type ExecutionContext } from 'ava'
 import { AppliedMark } from '../../core/worker/applied-mark.ts'
 import { limits, WorkerSupervisor } from '../../core/worker/supervisor.ts'
 import type { WorkerData, WorkerRequest, WorkerSettings } from '../../core/worker/worker.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Draft } from '../../topology/store/store.ts'
 import { scopeOf } from '../runtime/scope.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
 
+const since = '2026-01-01T00:00:00.000Z'
+
 class ScriptedWorker extends EventEmitter {
+  /** The changes of all batches, with a minus sign for a deletion. */
+  readonly received: string[] = []
   readonly #mark: AppliedMark
 
   constructor({ mark }: WorkerData) {
@@ -26,8 +31,11 @@ class ScriptedWorker extends EventEmitter {
     if (this.#mark.reach(revision)) this.emit('message', { kind: 'applied' })
   }
 
-  postMessage({ kind }: WorkerRequest): void {
-    if (kind === 'close') queueMicrotask(() => this.emit('exit'))
+  postMessage(request: WorkerRequest): void {
+    if (request.kind === 'close') queueMicrotask(() => this.emit('exit'))
+    if (request.kind === 'batch')
+      for (const { kind, id, value } of request.batch.changes)
+        this.received.push(`${value === undefined ? '-' : ''}${kind}/${id}`)
   }
 
   async terminate(): Promise<number> {
@@ -67,4 +75,69 @@ test('only a running worker that has applied the store counts as forwarding', as
     t.false(supervisor.isForwarding, 'the worker has exited')
     await clock.advance(limits.restartMs)
   }
+})
+
+/** Starts a worker that knows the hosts h2 and h3. `afterStall` commits as a stalled etcd does. */
+async function startWithPeers(t: ExecutionContext) {
+  const clock = new VirtualClock()
+  const scope = scopeOf(t, { clock })
+  const store = await openMemoryStore()
+  scope.onClose(() => store.close())
+  await store.transact((draft) => {
+    for (const id of ['h2', 'h3']) {
+      draft.put('host', { id, name: id })
+      draft.put('hostAlive', { id, since })
+    }
+  })
+  let isExpiryAfterStall: true | undefined
+  const watch = store.watch.bind(store)
+  store.watch = (listener) =>
+    watch((batch) => listener(isExpiryAfterStall ? { ...batch, isExpiryAfterStall } : batch))
+  const workers: ScriptedWorker[] = []
+  const startThread = (data: WorkerData) => {
+    workers.push(new ScriptedWorker(data))
+    return workers[0] as ScriptedWorker
+  }
+  const settings = { hostId: 'h1' } as WorkerSettings
+  new WorkerSupervisor(scope, { store, settings, startThread }).start()
+  await clock.advance(0)
+  const worker = workers[0] as ScriptedWorker
+  worker.openDatapath()
+  const afterStall = async (work: (draft: Draft) => void) => {
+    isExpiryAfterStall = true
+    await store.transact(work)
+    isExpiryAfterStall = undefined
+  }
+  return { clock, store, afterStall, received: () => worker.received.splice(0) }
+}
+
+test('after a stall, the worker loses only the hosts that do not return in time', async (t) => {
+  const { clock, store, afterStall, received } = await startWithPeers(t)
+  for (const id of ['h2', 'h3']) await afterStall((draft) => draft.delete('hostAlive', id))
+  await clock.advance(limits.graceMs - 1)
+  await store.transact((draft) => draft.put('hostAlive', { id: 'h2', since }))
+  t.deepEqual(received(), ['hostAlive/h2'])
+  await clock.advance(1)
+  t.deepEqual(received(), ['-hostAlive/h3'])
+  await store.transact((draft) => draft.delete('hostAlive', 'h2'))
+  t.deepEqual(received(), ['-hostAlive/h2'], 'a failover without a stall is not delayed')
+})
+
+test('an expired object does not outlive one that it refers to', async (t) => {
+  const { clock, store, afterStall, received } = await startWithPeers(t)
+  await afterStall((draft) => draft.delete('hostAlive', 'h2'))
+  t.deepEqual(received(), [])
+  await store.transact((draft) => draft.delete('host', 'h2'))
+  t.deepEqual(received(), ['-hostAlive/h2', '-host/h2'])
+  await clock.advance(limits.graceMs)
+  t.deepEqual(received(), [])
+})
+
+test('the removal of unreachable devices waits for the end of the grace period', async (t) => {
+  const { clock, store, afterStall, received } = await startWithPeers(t)
+  await store.transact((draft) => draft.delete('hostAlive', 'h3'))
+  await clock.advance(limits.shrinkMs - 1)
+  await afterStall((draft) => draft.delete('hostAlive', 'h2'))
+  await clock.advance(limits.graceMs - 1)
+  t.deepEqual(received(), ['-hostAlive/h3'])
 })

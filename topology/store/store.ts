@@ -30,6 +30,8 @@ export type Entry<K extends Kind = Kind> = {
 export interface ChangeBatch {
   readonly revision: Revision
   readonly changes: readonly Change[]
+  /** Set if a lease has expired while the store did not renew this host's either, so its host may be healthy. */
+  readonly isExpiryAfterStall?: true
 }
 
 /** Read access to objects. Within a transaction, reads include the transaction's writes. */

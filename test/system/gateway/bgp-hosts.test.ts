@@ -1,4 +1,5 @@
 /** Tests of BGP with two gateway hosts and a third host that uses their routes. */
+import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { isLong } from '../../effort.ts'
 import {
@@ -154,3 +155,31 @@ if (isLong)
       await connect(t)
     },
   )
+
+if (isLong)
+  test.serial('no packet is lost when a stalled etcd lets all leases expire', async (t) => {
+    const sockets = await connect(t)
+    const creations = (): readonly number[] => {
+      const listed = hosts.etcd.ctl('get', '--prefix', '/midonet/v1/hostAlive/', '-w', 'json')
+      const { kvs = [] } = JSON.parse(listed)
+      return kvs.map((entry: { create_revision: number }) => entry.create_revision)
+    }
+    const latest = Math.max(...creations())
+    const signalGateways = (signal: string) => {
+      const files = gateways.map(({ host }) => `${hosts.stage(host).dir}/run/agent.pid`)
+      return shared.sh(`for file in ${files.join(' ')}; do kill -${signal} $(cat $file); done`)
+    }
+    const pings = await pingDuring(hosts, async () => {
+      hosts.etcd.signal(0, 'SIGSTOP')
+      // A lease lives for 10 s.
+      await sleep(12_000)
+      // Idle gateways could otherwise restore their routes between two pings.
+      await signalGateways('STOP')
+      hosts.etcd.signal(0, 'SIGCONT')
+      await eventually(t, learned, '').finally(() => signalGateways('CONT'))
+      await eventually(t, () => creations().filter((revision) => revision > latest).length, 3)
+      await eventually(t, learned, both)
+    })
+    await pings.assertNoLoss(t)
+    await assertEchoes(t, sockets)
+  })

@@ -22,6 +22,9 @@ export class Lease {
   readonly #timer: NodeJS.Timeout
   #granted: Promise<void> | undefined
   #problem: Problem | undefined
+  /** The times of the last renewal, and of the last one that ended a stall. */
+  #renewedMs = Number.NEGATIVE_INFINITY
+  #resumedMs = Number.NEGATIVE_INFINITY
 
   constructor(client: LeaseCalls, host: string, leaseMs = defaultLeaseMs) {
     this.#seconds = leaseMs / 1000
@@ -36,12 +39,20 @@ export class Lease {
     return this.#problem
   }
 
+  /** Whether renewals are overdue, or were a moment ago. etcd may then have missed those of other hosts too. */
+  get hasStalled(): boolean {
+    return this.#isOverdue(this.#renewedMs) || !this.#isOverdue(this.#resumedMs)
+  }
+
   /** Acquires the lease, unless it is already held. @throws StoreError */
   take(): Promise<void> {
-    this.#granted ??= this.#client.grantLease(this.id, this.#seconds).catch((error) => {
-      this.#granted = undefined
-      throw error
-    })
+    this.#granted ??= this.#client.grantLease(this.id, this.#seconds).then(
+      () => this.#recordRenewal(),
+      (error) => {
+        this.#granted = undefined
+        throw error
+      },
+    )
     return this.#granted
   }
 
@@ -63,9 +74,20 @@ export class Lease {
         this.lost()
         await this.take()
       }
+      this.#recordRenewal()
       this.#problem = undefined
     } catch (error) {
       this.#problem = { code: 'store-lease-failed', reason: errorMessage(error) }
     }
+  }
+
+  #recordRenewal(): void {
+    if (this.#isOverdue(this.#renewedMs)) this.#resumedMs = performance.now()
+    this.#renewedMs = performance.now()
+  }
+
+  /** Hosts renew after a quarter of the lifetime, so a stall that ends any lease lasts longer than half of it. */
+  #isOverdue(sinceMs: number): boolean {
+    return performance.now() - sinceMs > (this.#seconds * 1000) / 2
   }
 }

@@ -387,7 +387,13 @@ export class EtcdStore implements Store {
     if (changes.length === 0) return
     this.#revision += 1
     this.#objects.apply(changes)
-    this.#watchers.notify(Object.freeze({ revision: this.#revision, changes }))
+    const isExpiryAfterStall =
+      this.#dependencies.lease.hasStalled &&
+      changes.some(({ kind, value }) => kind === 'hostAlive' && value === undefined)
+    const batch = { revision: this.#revision, changes }
+    this.#watchers.notify(
+      Object.freeze(isExpiryAfterStall ? { ...batch, isExpiryAfterStall } : batch),
+    )
   }
 
   async #waitOnline(): Promise<boolean> {
