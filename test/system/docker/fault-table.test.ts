@@ -466,6 +466,8 @@ if (isLong) {
     t.false(await peer(1))
     t.regex((await engine.midonet('status')).stderr, /the agent is not running/)
     t.regex((await engine.midonet('doctor')).stdout, /^PROBLEM +agent .*\n1 problem\n$/s)
+    // The kernel gives up the probe's ARP request after 3 s, and fails all connections that wait for it.
+    await inside('client', 'ip neighbor flush dev eth0')()
     await engine.startAgent()
     t.true(await peer(5))
   })
