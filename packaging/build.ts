@@ -14,8 +14,8 @@ import { run, runAsProgram } from './command.ts'
 import { fetchEtcd } from './etcd.ts'
 import { type BuildOptions, parseWords } from './options.ts'
 import { built, project, sourceDate } from './project.ts'
-import { installModules, makeRootfs } from './rootfs.ts'
-import { openSource, workOf } from './source.ts'
+import { makeRootfs } from './rootfs.ts'
+import { fetchModules, openSource, workOf } from './source.ts'
 import { findTarget, nativeTarget, type Target, targets } from './target.ts'
 import { joinPlugins } from './universal.ts'
 
@@ -58,10 +58,9 @@ function fill(
   { isRelease = false, omitsEtcd }: BuildOptions,
 ): void {
   const etcd = omitsEtcd ? undefined : fetchEtcd(target, isRelease)
-  const work = workOf(target)
   rmSync(folder, { recursive: true, force: true })
   mkdirSync(folder, { recursive: true })
-  const modules = installModules(project, join(work, 'npm'), target)
+  const modules = fetchModules(target)
   const source = openSource(target, isRelease)
   makeRootfs(join(folder, 'rootfs'), { target, source, etcd, project, built, modules })
   copyFileSync(join(project, 'plugin.json'), join(folder, 'config.json'))

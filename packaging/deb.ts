@@ -1,5 +1,13 @@
 /** `npm run deb [amd64] [arm64]`: the reproducible Debian package, which bundles Node.js and etcd. */
-import { chmodSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import {
+  chmodSync,
+  mkdirSync,
+  mkdtempSync,
+  renameSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs'
 import { basename, join } from 'node:path'
 import { run, runAsProgram } from './command.ts'
 import { documents, npmComponents, putNode, writeComponents } from './components.ts'
@@ -8,8 +16,8 @@ import { fetchEtcd, putEtcd } from './etcd.ts'
 import { manualPage } from './manual.ts'
 import { type BuildOptions, parseWords } from './options.ts'
 import { about, built, project } from './project.ts'
-import { installModules, putAgent } from './rootfs.ts'
-import { fetchNode, glibcMin, workOf } from './source.ts'
+import { putAgent } from './rootfs.ts'
+import { fetchModules, fetchNode, glibcMin } from './source.ts'
 import { findTarget, type Target, targets } from './target.ts'
 import { copyFile, copyTree, filesBelow, normalize } from './tree.ts'
 import { unmanagedFiles } from './unmanaged.ts'
@@ -35,16 +43,24 @@ its sources.
 `
 
 /** Builds the package in the folder `to` and returns its path. @throws PackagingError */
-export function buildDeb(
-  target: Target,
-  to: string = built,
-  { isRelease = false, omitsEtcd }: BuildOptions = {},
-): string {
+export function buildDeb(target: Target, to: string = built, options: BuildOptions = {}): string {
+  const name = `midonet_${about().version}_${target.name}.deb`
+  mkdirSync(to, { recursive: true })
+  // Builds may run at the same time, so each has its own folder, and publishes only a complete file.
+  const work = mkdtempSync(join(to, 'deb-'))
+  try {
+    const root = join(work, 'root')
+    fill(root, target, options)
+    renameSync(packDeb(root, join(work, name)), join(to, name))
+    return join(to, name)
+  } finally {
+    rmSync(work, { recursive: true, force: true })
+  }
+}
+
+function fill(root: string, target: Target, { isRelease = false, omitsEtcd }: BuildOptions): void {
   const etcd = omitsEtcd ? undefined : fetchEtcd(target, isRelease)
-  const work = workOf(target)
-  const root = join(work, 'deb')
-  rmSync(root, { recursive: true, force: true })
-  const modules = installModules(project, join(work, 'npm'), target)
+  const modules = fetchModules(target)
   putAgent(join(root, home), { project, built, modules, target })
   writeComponents(root, target, [
     putNode(fetchNode(target), root, `${home}/node`),
@@ -66,7 +82,6 @@ export function buildDeb(
   )
   // The settings may contain the etcd password.
   chmodSync(join(root, settings), 0o600)
-  return packDeb(root, join(to, `midonet_${about().version}_${target.name}.deb`))
 }
 
 function madeFiles(): Readonly<Record<string, string | Buffer>> {

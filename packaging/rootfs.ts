@@ -5,7 +5,6 @@
 
 import { mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
-import { run } from './command.ts'
 import {
   documents,
   npmComponents,
@@ -164,26 +163,4 @@ function findLibrary(root: string, { triplet }: Target, name: string): string {
     'MISSING',
     `the library ${name} is missing; add its package to packaging/source.ts`,
   )
-}
-
-/** Installs the target's production packages below `folder`, unless the lock file is unchanged. */
-export function installModules(project: string, folder: string, { node }: Target): string {
-  const lock = readFileSync(join(project, 'package-lock.json'), 'utf8')
-  const done = join(folder, 'done')
-  const modules = join(folder, 'node_modules')
-  if (readIfThere(done) === lock) return modules
-  rmSync(folder, { recursive: true, force: true })
-  mkdirSync(folder, { recursive: true })
-  for (const name of ['package.json', 'package-lock.json'])
-    copyFile(join(project, name), join(folder, name))
-  const system = ['--os=linux', `--cpu=${node}`, '--libc=glibc']
-  const quiet = ['--ignore-scripts', '--no-audit', '--no-fund', '--prefer-offline']
-  run('npm', ['ci', '--omit=dev', ...quiet, ...system], { cwd: folder })
-  writeFileSync(done, lock)
-  return modules
-}
-
-function readIfThere(file: string): string | undefined {
-  const found = findIn('/', file)
-  return found === undefined ? undefined : readFileSync(found, 'utf8')
 }

@@ -2,7 +2,16 @@
  * Sources of the third-party files in the root filesystem. Node.js comes from npm. The rest comes from
  * unpacked Debian packages, whatever the build host has installed.
  */
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync } from 'node:fs'
+import { createHash } from 'node:crypto'
+import {
+  copyFileSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+} from 'node:fs'
 import { dirname, join } from 'node:path'
 import { discardIndex, downloadedIn, downloadPackages } from './apt.ts'
 import { run } from './command.ts'
@@ -86,4 +95,19 @@ export function fetchNode(target: Target): string {
     rmSync(join(work, packed.filename))
   })
   return join(folder, 'package/bin/node')
+}
+
+/** Returns the folder with a target's production packages, which are installed once for each lock file. */
+export function fetchModules(target: Target): string {
+  const lock = readFileSync(join(project, 'package-lock.json'))
+  const digest = createHash('sha256').update(lock).digest('hex').slice(0, 12)
+  const folder = join(workOf(target), `npm-${digest}`)
+  fillOnce(folder, (work) => {
+    for (const name of ['package.json', 'package-lock.json'])
+      copyFileSync(join(project, name), join(work, name))
+    const system = ['--os=linux', `--cpu=${target.node}`, '--libc=glibc']
+    const quiet = ['--ignore-scripts', '--no-audit', '--no-fund', '--prefer-offline']
+    run('npm', ['ci', '--omit=dev', ...quiet, ...system], { cwd: work })
+  })
+  return join(folder, 'node_modules')
 }

@@ -1,8 +1,9 @@
 /** The contents of the Debian package, and its variant for the day on which Debian has no suitable etcd. */
-import { execFileSync, spawnSync } from 'node:child_process'
+import { execFile, execFileSync, spawnSync } from 'node:child_process'
 import { existsSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { promisify } from 'node:util'
 import test from 'ava'
 import { buildDeb } from '../../../packaging/deb.ts'
 import { writeFiles } from '../../../packaging/dpkg.ts'
@@ -17,6 +18,20 @@ test.serial('every file of the Debian package has its notice, version and source
   const root = join(folder, 'contents')
   execFileSync('dpkg-deb', ['-x', buildDeb(nativeTarget(), folder), root])
   assertNotices(t, root)
+})
+
+test.serial('two builds at the same time do not mix their files', async (t) => {
+  const urlOf = (name: string) => new URL(`../../../packaging/${name}.js`, import.meta.url).href
+  const hasEtcd = async (omitsEtcd: boolean) => {
+    const to = mkdtempSync(join(folder, 'parallel-'))
+    const script = `import { buildDeb } from '${urlOf('deb')}'
+      import { nativeTarget } from '${urlOf('target')}'
+      console.log(buildDeb(nativeTarget(), '${to}', { omitsEtcd: ${omitsEtcd} }))`
+    const words = ['--input-type=module', '-e', script]
+    const { stdout } = await promisify(execFile)(process.execPath, words)
+    return /\/etcd$/m.test(execFileSync('dpkg-deb', ['-c', stdout.trim()], { encoding: 'utf8' }))
+  }
+  t.deepEqual(await Promise.all([hasEtcd(false), hasEtcd(true)]), [true, false])
 })
 
 test.serial('without a suitable etcd, the build names the flag', (t) => {
