@@ -196,7 +196,7 @@ test('a connection is logged once, and again each minute', async (t) => {
   t.like(JSON.parse(lines[0] ?? ''), { from: 'we"b\n', to: 'db', port: 22, verdict: 'refused' })
 })
 
-const at = (second: number) => new Date(1_800_000_000_000 + 1000 * second).toISOString()
+const at = (second: number) => new Date(Date.UTC(2026, 0, 1, 0, 0, second)).toISOString()
 const line = (second: number, more: Partial<FlowLine>): FlowLine => ({
   from: 'web',
   to: 'db',
@@ -247,6 +247,19 @@ test('a verdict from before the clock was set back does not hide the current one
   const connections = [denial(1, { ...allowed, lastMs }), denial(1, { lastMs }), denial(1, allowed)]
   traffic.add({ gaps: [], connections })
   t.like(await flowsOf(traffic), [{ verdict: 'passed' }])
+})
+
+test('a connection is listed for seven days after its last packet', async (t) => {
+  const traffic = await recordIn(scopeOf(t), folder())
+  const idleFor = (days: number) => {
+    const lastMs = Date.now() - days * 86_400_000
+    return { firstMs: lastMs - 86_400_000, lastMs }
+  }
+  traffic.add({ gaps: [], connections: [denial(1, idleFor(7.1)), denial(2, idleFor(6.9))] })
+  t.deepEqual(
+    (await flowsOf(traffic)).map(({ port }) => port),
+    [1002],
+  )
 })
 
 test('a history that cannot be written is a problem until a write succeeds', async (t) => {

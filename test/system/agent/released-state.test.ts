@@ -13,6 +13,7 @@ import { missingFrom, parseLines, shapeOf } from '../../compat/shape.ts'
 import { must } from '../../lab/cluster/commands.ts'
 import { Engine } from '../../lab/engine.ts'
 import { EtcdCluster } from '../../lab/etcd/etcd-cluster.ts'
+import { WallClock } from '../../lab/wall-clock.ts'
 import { eventually } from '../../wait.ts'
 
 const release = '472bb45'
@@ -82,7 +83,12 @@ async function assertSurvives(
   const events = await linesOf('events')
   const flows = [...(await linesOf('refused-traffic')), ...(await linesOf('allowed-traffic'))]
   t.deepEqual({ events: events.length, flows: flows.length }, counts)
-  await engine.startAgent()
+  // The agent omits old connections, so it starts a minute after the release's agent stopped.
+  const clock = new WallClock()
+  t.teardown(() => clock.close())
+  const stoppedMs = Date.parse(Object(events.at(-1)).time)
+  clock.set(Math.round((stoppedMs - Date.now()) / 1000) + 60)
+  await engine.startAgent('022', clock.settings)
 
   const before = readJson(from, 'status.json')
   const now = await engine.status()
