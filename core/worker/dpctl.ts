@@ -5,6 +5,7 @@ import type { Datapath, FlowStats, InstalledFlow } from '../../datapath/datapath
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import { ensureTunnelDevice, type TunnelDevice } from '../../datapath/linux/tunnel-device.ts'
+import { type Action, innerActions } from '../../packet/action.ts'
 import { formatGuard } from '../../packet/guard.ts'
 import { formatActions, formatKey, parseActions, parseKey } from '../../packet/text.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
@@ -40,7 +41,7 @@ export function runDpctl(
     case 'add-flow':
       if (first === undefined || second === undefined)
         throw new DpctlError("add-flow requires a flow and its actions, such as 'in_port(1)' 2")
-      datapath.install(parseKey(first), parseActions(second))
+      addFlow(datapath, first, second)
       return ''
     case 'del-flow':
       return remove(datapath, first)
@@ -152,6 +153,21 @@ function formatInstalled({ key, mask, guard, actions, stats }: InstalledFlow): s
 function formatStats({ packets, bytes, idleMs }: FlowStats): string {
   const used = Number.isFinite(idleMs) ? `${(idleMs / 1000).toFixed(3)}s` : 'never'
   return `packets:${packets}, bytes:${bytes}, used:${used}`
+}
+
+function addFlow(datapath: Datapath, flow: string, actionsText: string): void {
+  const match = parseKey(flow)
+  const actions = parseActions(actionsText)
+  if (datapath.pools === undefined && actions.some(needsPools))
+    throw new DpctlError(
+      `the ${datapath.kind} datapath does not support the ct options pool, sticky, origin and needs_syn; omit them`,
+    )
+  datapath.install(match, actions)
+}
+
+function needsPools(action: Action): boolean {
+  if (action.kind !== 'ct') return innerActions(action).flat().some(needsPools)
+  return (action.pool ?? action.origin ?? action.needsSyn) !== undefined
 }
 
 /** Removes the flow that `dump-flows` prints with this key and mask. */

@@ -91,6 +91,15 @@ if (isLong)
   })
 
 if (isLong)
+  test.serial('a manual flow cannot use the options of ct that the module lacks', async (t) => {
+    await containers()
+    const flow = 'in_port(1),eth_type(0x0800),ipv4(dst=192.0.2.77,proto=6,frag=no)'
+    for (const action of ['ct(commit,needs_syn)', 'ct(pool=1/4)', 'clone(ct(origin=2))'])
+      t.regex(host.midonet('dpctl', 'add-flow', flow, action), /ovs datapath does not support/)
+    t.notRegex(host.midonet('dpctl', 'dump-flows'), /192\.0\.2\.77/)
+  })
+
+if (isLong)
   test.serial(
     'no packet is lost when the agent is killed, and the next agent adopts its flows',
     async (t) => {
