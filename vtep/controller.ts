@@ -47,7 +47,7 @@ export class VtepController {
   #isDeleted = false
   #problem: Problem
   #failures = 0
-  /** The end of the pause after a synchronization or a failure. */
+  /** The end of the pause after a synchronization, a failure or a stall of etcd. */
   #resumeAtMs = 0
 
   constructor(parent: Scope, vtep: Vtep, dependencies: VtepControllerDependencies) {
@@ -86,6 +86,11 @@ export class VtepController {
   /** Requests a synchronization after a topology change. */
   wake(): void {
     this.#loop.within(0)
+  }
+
+  /** Starts no synchronization for at least this time. The switch retains its tables. */
+  pause(durationMs: number): void {
+    this.#resumeAtMs = Math.max(this.#resumeAtMs, this.#scope.clock.now() + durationMs)
   }
 
   /** Closes the connection. The switch retains its tables. */
@@ -153,8 +158,7 @@ export class VtepController {
     await session.sync(vtep)
     this.#failures = 0
     if (!session.isOwner) this.#problem = { code: 'vtep-locked', vtep: vtepName(vtep) }
-    const pauseMs = Math.min(limits.pauseMaxMs, (clock.now() - startMs) * limits.pauseFactor)
-    this.#resumeAtMs = clock.now() + pauseMs
+    this.pause(Math.min(limits.pauseMaxMs, (clock.now() - startMs) * limits.pauseFactor))
   }
 
   async #clear(): Promise<number> {
@@ -182,7 +186,7 @@ export class VtepController {
     const delayMs = Math.min(limits.retryMaxMs, limits.retryMs * 2 ** this.#failures++)
     this.#session?.ovsdb.close()
     this.#session = undefined
-    this.#resumeAtMs = this.#scope.clock.now() + delayMs
+    this.pause(delayMs)
     return delayMs
   }
 }

@@ -5,7 +5,7 @@ import { idle, type Loop } from '../runtime/loop.ts'
 import type { Scope } from '../runtime/scope.ts'
 import type { Kind, Vtep } from '../topology/model.ts'
 import { zoneMemberId } from '../topology/schema/host.ts'
-import type { Store } from '../topology/store/store.ts'
+import { leaseGraceMs, type Store } from '../topology/store/store.ts'
 import { isVtepPortId, vtepName } from '../topology/vtep.ts'
 import { contains } from '../values/lookup.ts'
 import { VtepController, type VtepControllerDependencies } from './controller.ts'
@@ -66,7 +66,10 @@ export class VtepControllers {
     scope.watch({
       name: 'vtep-switches',
       source: store,
-      handle: ({ changes }) => {
+      handle: ({ changes, isExpiryAfterStall }) => {
+        // The proxy's host may be healthy, and its connections would not survive a move.
+        if (isExpiryAfterStall)
+          for (const controller of this.#controllers.values()) controller.pause(leaseGraceMs)
         if (changes.some(({ kind }) => kindsRead.has(kind))) this.#follow()
       },
       resync: () => this.#follow(),

@@ -16,7 +16,13 @@ import { Progress } from '../../runtime/progress.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { orAfter } from '../../runtime/wait.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
-import type { Change, ChangeBatch, Revision, Store } from '../../topology/store/store.ts'
+import {
+  type Change,
+  type ChangeBatch,
+  leaseGraceMs,
+  type Revision,
+  type Store,
+} from '../../topology/store/store.ts'
 import { encryptedZone } from '../../topology/tunnel.ts'
 import { errorMessage, withTimeout } from '../../values/error.ts'
 import { AppliedMark } from './applied-mark.ts'
@@ -49,8 +55,6 @@ export const limits = {
   youngGenerationMb: 6,
   /** The time for which the worker keeps devices that have become unreachable. A network is often used again soon. */
   shrinkMs: 60_000,
-  /** The time that hosts have to restore their ephemeral objects after a stall of etcd. */
-  graceMs: 5_000,
 } as const
 
 /** The forwarding worker timed out, is not running, rejected the input of a call, or failed in a call. */
@@ -166,7 +170,7 @@ export class WorkerSupervisor {
       firstMs: idle,
       pass: () => {
         // The store lacks the objects that are in their grace period, so they would count as unreachable.
-        if (this.#grace.isActive) return limits.graceMs
+        if (this.#grace.isActive) return leaseGraceMs
         this.#send(this.#reach.shrink())
         return idle
       },
@@ -346,7 +350,7 @@ export class WorkerSupervisor {
 
   #follow(batch: ChangeBatch): void {
     this.#send(this.#reach.follow(this.#grace.follow(batch)), batch.revision)
-    if (batch.isExpiryAfterStall) this.#graceEnd.within(limits.graceMs)
+    if (batch.isExpiryAfterStall) this.#graceEnd.within(leaseGraceMs)
   }
 
   #send(reached: readonly Change[], revision = this.#sent): void {

@@ -6,9 +6,10 @@ import { AppliedMark } from '../../core/worker/applied-mark.ts'
 import { limits, WorkerSupervisor } from '../../core/worker/supervisor.ts'
 import type { WorkerData, WorkerRequest, WorkerSettings } from '../../core/worker/worker.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
-import type { Draft } from '../../topology/store/store.ts'
+import { leaseGraceMs } from '../../topology/store/store.ts'
 import { scopeOf } from '../runtime/scope.ts'
 import { VirtualClock } from '../runtime/virtual-clock.ts'
+import { withStalls } from '../topology/stall.ts'
 
 const since = '2026-01-01T00:00:00.000Z'
 
@@ -89,10 +90,7 @@ async function startWithPeers(t: ExecutionContext) {
       draft.put('hostAlive', { id, since })
     }
   })
-  let isExpiryAfterStall: true | undefined
-  const watch = store.watch.bind(store)
-  store.watch = (listener) =>
-    watch((batch) => listener(isExpiryAfterStall ? { ...batch, isExpiryAfterStall } : batch))
+  const afterStall = withStalls(store)
   const workers: ScriptedWorker[] = []
   const startThread = (data: WorkerData) => {
     workers.push(new ScriptedWorker(data))
@@ -103,18 +101,13 @@ async function startWithPeers(t: ExecutionContext) {
   await clock.advance(0)
   const worker = workers[0] as ScriptedWorker
   worker.openDatapath()
-  const afterStall = async (work: (draft: Draft) => void) => {
-    isExpiryAfterStall = true
-    await store.transact(work)
-    isExpiryAfterStall = undefined
-  }
   return { clock, store, afterStall, received: () => worker.received.splice(0) }
 }
 
 test('after a stall, the worker loses only the hosts that do not return in time', async (t) => {
   const { clock, store, afterStall, received } = await startWithPeers(t)
   for (const id of ['h2', 'h3']) await afterStall((draft) => draft.delete('hostAlive', id))
-  await clock.advance(limits.graceMs - 1)
+  await clock.advance(leaseGraceMs - 1)
   await store.transact((draft) => draft.put('hostAlive', { id: 'h2', since }))
   t.deepEqual(received(), ['hostAlive/h2'])
   await clock.advance(1)
@@ -129,7 +122,7 @@ test('an expired object does not outlive one that it refers to', async (t) => {
   t.deepEqual(received(), [])
   await store.transact((draft) => draft.delete('host', 'h2'))
   t.deepEqual(received(), ['-hostAlive/h2', '-host/h2'])
-  await clock.advance(limits.graceMs)
+  await clock.advance(leaseGraceMs)
   t.deepEqual(received(), [])
 })
 
@@ -138,6 +131,6 @@ test('the removal of unreachable devices waits for the end of the grace period',
   await store.transact((draft) => draft.delete('hostAlive', 'h3'))
   await clock.advance(limits.shrinkMs - 1)
   await afterStall((draft) => draft.delete('hostAlive', 'h2'))
-  await clock.advance(limits.graceMs - 1)
+  await clock.advance(leaseGraceMs - 1)
   t.deepEqual(received(), ['-hostAlive/h3'])
 })

@@ -26,6 +26,9 @@ export type Entry<K extends Kind = Kind> = {
   [P in K]: { readonly kind: P; readonly id: string; readonly value: ObjectOf<P> }
 }[K]
 
+/** The time that hosts have to restore their ephemeral objects after a stall of etcd. */
+export const leaseGraceMs = 5_000
+
 /** All changes of one transaction. */
 export interface ChangeBatch {
   readonly revision: Revision

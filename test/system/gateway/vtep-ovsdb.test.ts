@@ -4,9 +4,11 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { formatProblem } from '../../../problems/index.ts'
 import type { Scope } from '../../../runtime/scope.ts'
+import { announceAgent } from '../../../topology/host-format.ts'
 import type { Vtep } from '../../../topology/model.ts'
 import type { Store } from '../../../topology/store/store.ts'
 import { VtepControllers } from '../../../vtep/controllers.ts'
@@ -19,6 +21,7 @@ import { Secrets } from '../../lab/etcd/etcd-secure.ts'
 import { type OvsdbOptions, OvsdbServer } from '../../lab/gateway/ovsdb-server.ts'
 import { randomOf } from '../../lab/random.ts'
 import { scopeOf } from '../../runtime/scope.ts'
+import { withStalls } from '../../topology/stall.ts'
 import { eventually } from '../../wait.ts'
 
 const timeoutMs = 60_000
@@ -161,6 +164,31 @@ test.serial(
     t.is(await server.sh('cat vtep.db'), log)
     await server.sh('vtep-ctl clear-local-macs mn-red')
     await eventually(t, writers, 'h2')
+  },
+)
+
+test.serial(
+  'after a stall of etcd, the proxy moves only if its host does not return',
+  async (t) => {
+    const { store, control, agrees } = await open(t)
+    const afterStall = withStalls(store)
+    const proxy = () => store.list('vtepPort')[0]?.tunnel?.proxy
+    await addStations(store, 'h2', 1)
+    control('h1')
+    await eventually(t, proxy, 'h2')
+    await addStations(store, 'h3', 2)
+    await agrees()
+
+    await afterStall((draft) => draft.delete('hostAlive', 'h2'))
+    // A controller reacts to a change within half a second.
+    await sleep(1_000)
+    await store.transact((draft) => announceAgent(draft, 'h2', '2026-01-01T00:00:00Z'))
+    await addStations(store, 'h2', 3)
+    await agrees()
+    t.is(proxy(), 'h2')
+
+    await afterStall((draft) => draft.delete('hostAlive', 'h2'))
+    await eventually(t, proxy, 'h3', timeoutMs)
   },
 )
 
