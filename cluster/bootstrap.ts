@@ -31,7 +31,7 @@ import { openHostStore } from './host-store.ts'
 import type { ClusterMembership, Place } from './membership.ts'
 import { moveIn, using } from './move.ts'
 import { callAny, callHost, orNothing, protocolVersion, requestedPlace } from './protocol.ts'
-import { createGeneration } from './recovery/generation.ts'
+import { createGeneration, startGeneration } from './recovery/generation.ts'
 import { ports, voterAddresses } from './roster.ts'
 import { withCluster } from './settings.ts'
 import type { Token } from './token.ts'
@@ -79,7 +79,11 @@ export async function createCluster(
   const roster = await createGeneration(host, { place, authority, backup })
   report(backup ? `restored the backup of ${backup.created}` : 'created the store')
   const replicated = roster.generation
-  host.restart(() => moveIn(host, { format: 1, ...place, encrypts, roster, replicated }, prepare))
+  const membership: ClusterMembership = { format: 1, ...place, encrypts, roster, replicated }
+  host.restart(async () => {
+    await startGeneration(host, membership)
+    return moveIn(host, membership, prepare)
+  })
 }
 
 /** Joins the cluster of a token, and restarts the agent as its member. @throws ApiError */

@@ -23,9 +23,6 @@ import type { Trust } from './protocol.ts'
 import type { Roster } from './roster.ts'
 import type { Subject } from './x509.ts'
 
-/** Each operation opens its own connection, and a TLS handshake can take over a second on a busy host. */
-const connectMs = 2_000
-
 /** Work that runs between the end of this agent and the start of the next. It may return a warning. */
 export type Handover = () => Promise<string | undefined>
 
@@ -105,7 +102,7 @@ export async function withEtcd<T>(
   work: (client: EtcdClient) => Promise<T>,
 ): Promise<T> {
   const endpoints = storeEndpoints(membership, hostId)
-  const client = new EtcdClient({ ...tlsFilesOf(files), endpoints, connectMs })
+  const client = new EtcdClient({ ...tlsFilesOf(files), endpoints, isPatient: true })
   try {
     return await work(client)
   } finally {

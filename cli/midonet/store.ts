@@ -84,7 +84,8 @@ export async function importTopology(
 }
 
 async function importAtEtcd(settings: Settings, url: string, text: string): Promise<number> {
-  const client = new EtcdClient({ endpoints: endpointsOf(url), ...etcdAccessOf(settings) })
+  const endpoints = endpointsOf(url)
+  const client = new EtcdClient({ ...etcdAccessOf(settings), endpoints, isPatient: true })
   try {
     return await importToEtcd(client, text)
   } finally {

@@ -15,9 +15,16 @@ import { type Authority, ownIdentity, readCredentials } from '../credentials.ts'
 import { refuse } from '../error.ts'
 import { EtcdAdmins, type EtcdStatus } from '../etcd/admin.ts'
 import { saveRevocationList } from '../etcd/revocation.ts'
+import { followRoster } from '../etcd/supervisor.ts'
 import type { ClusterDependencies } from '../host.ts'
 import { ownRecord } from '../identity/registration.ts'
-import { addressesOf, type Place, publicAddressOf, tlsFilesOf } from '../membership.ts'
+import {
+  addressesOf,
+  type ClusterMembership,
+  type Place,
+  publicAddressOf,
+  tlsFilesOf,
+} from '../membership.ts'
 import {
   type HostRecord,
   put,
@@ -65,7 +72,7 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
   const room = origin.replaced === undefined ? rosterLimits.revoked : rosterLimits.revokedOfFormer
   const listed = new Set(revoked.slice(-room))
   const data = join(files.folder, 'etcd.new')
-  const admins = new EtcdAdmins(tlsFilesOf(files))
+  const admins = new EtcdAdmins({ ...tlsFilesOf(files), isPatient: true })
   await etcd.stop()
   rmSync(data, { recursive: true, force: true })
   try {
@@ -111,6 +118,22 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
     admins.close()
     await etcd.stop()
     rmSync(data, { recursive: true, force: true })
+  }
+}
+
+/** Starts the etcd of a new generation between two agents, and waits until it serves. @throws ApiError */
+export async function startGeneration(
+  host: ClusterDependencies,
+  membership: ClusterMembership,
+): Promise<void> {
+  const { clock, etcd, files } = host
+  const admins = new EtcdAdmins(tlsFilesOf(files))
+  await followRoster(host, membership)
+  try {
+    // The agent has shut down, so its signal must not end this wait.
+    await waitForLeader({ clock, etcd }, admins, membership.address)
+  } finally {
+    admins.close()
   }
 }
 

@@ -28,6 +28,7 @@ export const packageSets = {
     'python3-openvswitch',
     'qemu-system-x86',
     'sockperf',
+    'strace',
     'tcpdump',
     'util-linux',
     'xz-utils',

@@ -37,6 +37,19 @@ export function bundledEtcd(): string {
 export async function startVoters(
   t: ExecutionContext,
   count: number,
+  options: VoterOptions = {},
+): Promise<(number: number) => Engine> {
+  const at = await startSingleHosts(t, count, options)
+  const hosts = Array.from({ length: count }, (_, index) => at(index + 1))
+  const token = await form(hosts.slice(0, 3))
+  for (const host of hosts.slice(3)) await must(host, 'cluster', 'join', token)
+  return at
+}
+
+/** Starts hosts named h1, h2 and so on, which are in no cluster and end with the test. */
+export async function startSingleHosts(
+  t: ExecutionContext,
+  count: number,
   { periods = {}, program, etcd }: VoterOptions = {},
 ): Promise<(number: number) => Engine> {
   t.timeout(600_000)
@@ -62,10 +75,7 @@ export async function startVoters(
     await host.startAgent('077', settings, program)
   }
   await Promise.all(hosts.map(start))
-  const at = (number: number) => hosts[number - 1] as Engine
-  const token = await form(hosts.slice(0, 3))
-  for (const host of hosts.slice(3)) await must(host, 'cluster', 'join', token)
-  return at
+  return (number) => hosts[number - 1] as Engine
 }
 
 /** Returns the path by which the test reaches a file of a host. */
@@ -95,8 +105,18 @@ export function installProgram(host: Engine, source: string): void {
 
 /** Installs a program that only prints a version, for a release that no Debian suite has and that must not start. */
 export function installVersionOnly(host: Engine, version: string): void {
+  installScript(host, `echo etcd Version: ${version}`)
+}
+
+/** Installs an etcd that waits for each write to reach the disk, as on a busy or cheap one. */
+export function installSlowDisk(host: Engine, delayMs: number): void {
+  const delay = `--trace=fdatasync --inject=fdatasync:delay_exit=${delayMs}ms`
+  installScript(host, `exec strace -Dfqq --seccomp-bpf -o /dev/null ${delay} /usr/bin/etcd "$@"`)
+}
+
+function installScript(host: Engine, script: string): void {
   const path = outer(host, `${programDir}/etcd`)
-  fs.writeFileSync(`${path}.new`, `#!/bin/sh\necho etcd Version: ${version}\n`, { mode: 0o755 })
+  fs.writeFileSync(`${path}.new`, `#!/bin/sh\n${script}\n`, { mode: 0o755 })
   fs.renameSync(`${path}.new`, path)
 }
 
@@ -104,7 +124,7 @@ export function installVersionOnly(host: Engine, version: string): void {
 export function connectAs(t: ExecutionContext, host: Engine, number: number): EtcdClient {
   const files = tlsFilesOf(clusterFiles(outer(host, stateDir)))
   const endpoints = [`${underlayOf(number - 1)}:7379`]
-  const client = new EtcdClient({ ...files, endpoints, connectMs: 2_000 })
+  const client = new EtcdClient({ ...files, endpoints, isPatient: true })
   t.teardown(() => client.close())
   return client
 }

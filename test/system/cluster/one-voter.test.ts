@@ -11,13 +11,22 @@ import {
   connectAs,
   dataOf,
   etcdPid,
+  installSlowDisk,
+  startSingleHosts,
   startVoters,
   stateDir,
 } from '../../lab/cluster/etcd.ts'
-import { clusterOf, problemsOf, waitForProblem } from '../../lab/cluster/state.ts'
+import { clusterOf, form, problemsOf, waitForProblem } from '../../lab/cluster/state.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const isOther = (before: string) => (pid: string) => pid !== '' && pid !== before
+
+test.serial('a host with a slow disk creates a cluster and a token', async (t) => {
+  const founder = (await startSingleHosts(t, 1))(1)
+  installSlowDisk(founder, 1_500)
+  await form([founder])
+  t.regex(await must(founder, 'cluster', 'token', '-q'), /^mn1_/)
+})
 
 test.serial('etcd can use its data, and nothing else of the state directory', async (t) => {
   const one = (await startVoters(t, 1))(1)

@@ -50,14 +50,19 @@ export interface EtcdAccess extends TlsPaths {
   readonly currentEndpoints?: (() => readonly string[]) | undefined
   readonly user?: string | undefined
   readonly password?: string | undefined
-  /** Replaces the first timeout for connecting, for a caller that does not repeat a failed call. */
-  readonly connectMs?: number | undefined
+  /** Whether a failed call fails a command. Otherwise the caller repeats it, as the store does. */
+  readonly isPatient?: boolean | undefined
 }
 
+/** The first timeouts for connecting and for a response. They double with each round over the endpoints. */
+const timeouts = {
+  /** A caller that repeats its calls leaves a dead member quickly. */
+  quick: { connectMs: 400, responseMs: 600 },
+  /** On a busy host, the TLS handshake and a write to etcd's disk can each take over a second. */
+  patient: { connectMs: 2_000, responseMs: 2_500 },
+} as const
+
 const limits = {
-  /** The timeouts for connecting and for the first attempt. They double with each round over the endpoints. */
-  connectMs: 400,
-  attemptMs: 600,
   /** An attempt gets 1 ms more per this many bytes, because resending a large request slows a busy etcd. */
   bytesPerMs: 1_000,
   sizeMsMax: 1_500,
@@ -65,7 +70,7 @@ const limits = {
   slownessMax: 4,
   /** The minimum interval between two checks for changed TLS files. */
   reloadMs: 1_000,
-  /** The timeout of a call, including all attempts. */
+  /** No attempt of a call begins after this time. */
   callMs: 5_000,
   keepMs: 1_500,
   /** The number of new tokens that a call tries. Tokens expire, and a member loses them when it restarts. */
@@ -260,6 +265,7 @@ export class EtcdClient {
 
   async #call(path: string, request: Buffer): Promise<Buffer> {
     const deadline = performance.now() + limits.callMs
+    const { connectMs, responseMs } = this.#access.isPatient ? timeouts.patient : timeouts.quick
     const slowness = this.#slowness
     const sizeMs = Math.min(Math.floor(request.length / limits.bytesPerMs), limits.sizeMsMax)
     let last: StoreError | undefined
@@ -269,16 +275,11 @@ export class EtcdClient {
       const factor = 2 ** Math.floor(attempt / this.#clients.length)
       let token: string | undefined
       try {
-        const connectMs = Math.min(
-          limits.connectMs * factor * slowness,
-          deadline - performance.now(),
-        )
-        await this.#connected(
-          Math.max(connectMs, (this.#access.connectMs ?? limits.connectMs) * factor),
-        )
+        const slowConnectMs = Math.min(connectMs * factor * slowness, deadline - performance.now())
+        await this.#connected(Math.max(slowConnectMs, connectMs * factor))
         const metadata = await this.#metadata()
         token = this.#token
-        const ms = limits.attemptMs * factor * slowness + sizeMs
+        const ms = responseMs * factor * slowness + sizeMs
         return await this.#unary(path, request, metadata, ms)
       } catch (error) {
         if (!(error instanceof StoreError)) throw error
@@ -320,7 +321,7 @@ export class EtcdClient {
           if (error?.code === status.DEADLINE_EXCEEDED) this.#reconnect(client)
           if (error !== null) return reject(this.#storeError(where, error))
           this.#reasons.delete(where)
-          if (performance.now() - began < limits.attemptMs / 2) this.#slowness = 1
+          if (performance.now() - began < timeouts.quick.responseMs / 2) this.#slowness = 1
           resolve(response ?? Buffer.alloc(0))
         },
       )
