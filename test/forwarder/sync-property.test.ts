@@ -4,6 +4,7 @@
  */
 
 import test from 'ava'
+import { limits as fetchLimits } from '../../forwarder/sync/fetch.ts'
 import { idleMs } from '../../packet/connection-life.ts'
 import { isLong, scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
@@ -105,6 +106,10 @@ function run(steps: readonly Step[], seed: number): { arrived: number; sent: num
   const world = cluster(snatRules(5000, 5047), { seed, loss: 0.05, repeat: 0.1, delayMs: 20 })
   const known = new Map<string, Connection>()
   const count = { arrived: 0, sent: 0 }
+  /** The time at which each host last started without its state file. */
+  const emptiedMs = new Map<string | undefined, number>()
+  const isFetching = (host: string | undefined) =>
+    world.nowMs - (emptiedMs.get(host) ?? Number.NEGATIVE_INFINITY) < fetchLimits.waitMs
   const placeOf = (port: string) => world.topology.get('binding', port)?.host
   const send = ({ from, port }: Pick<Connection, 'from' | 'port'>, flags: number) => {
     const packet = { src: addresses[from] ?? '', dst: server, srcPort: port, dstPort: 80 }
@@ -150,11 +155,12 @@ function run(steps: readonly Step[], seed: number): { arrived: number; sent: num
         break
       }
       case 'restart': {
-        // Without the state file, an agent can recover only what another host has.
+        // Without the state file, an agent can recover only what another host has, or has fetched again.
         const needsFile = [...known.values()].some(({ hosts }) =>
-          hosts.every((host) => host === step.host),
+          hosts.every((host) => host === step.host || isFetching(host)),
         )
         world.restart(step.host, undefined, needsFile)
+        if (!needsFile) emptiedMs.set(step.host, world.nowMs)
         break
       }
       case 'move':
@@ -169,6 +175,20 @@ function run(steps: readonly Step[], seed: number): { arrived: number; sent: num
   }
   return count
 }
+
+test('a connection outlives the simultaneous restart of its two hosts, if one has its state file', (t) => {
+  const steps: Step[] = [
+    { kind: 'move', port: 'up2', to: 'h3' },
+    { kind: 'request', from: 'in1', port: 4000 },
+    // This removes the flows, from which an agent could restore the connection.
+    { kind: 'reroute', to: 'up2' },
+    { kind: 'restart', host: 'h1' },
+    { kind: 'restart', host: 'h3' },
+    { kind: 'request', from: 'in4', port: 4001 },
+    { kind: 'reply', by: 'up2', which: 0 },
+  ]
+  t.deepEqual(run(steps, 0), { arrived: 1, sent: 1 })
+})
 
 test('reverse NAT across hosts restores the original tuple, and no two connections share a tuple', (t) => {
   const all = { arrived: 0, sent: 0 }
