@@ -102,7 +102,7 @@ export async function withEtcd<T>(
   work: (client: EtcdClient) => Promise<T>,
 ): Promise<T> {
   const endpoints = storeEndpoints(membership, hostId)
-  const client = new EtcdClient({ ...tlsFilesOf(files), endpoints, isPatient: true })
+  const client = new EtcdClient({ ...tlsFilesOf(files), endpoints, timeouts: 'long' })
   try {
     return await work(client)
   } finally {

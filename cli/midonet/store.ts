@@ -85,7 +85,7 @@ export async function importTopology(
 
 async function importAtEtcd(settings: Settings, url: string, text: string): Promise<number> {
   const endpoints = endpointsOf(url)
-  const client = new EtcdClient({ ...etcdAccessOf(settings), endpoints, isPatient: true })
+  const client = new EtcdClient({ ...etcdAccessOf(settings), endpoints, timeouts: 'long' })
   try {
     return await importToEtcd(client, text)
   } finally {

@@ -72,7 +72,7 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
   const room = origin.replaced === undefined ? rosterLimits.revoked : rosterLimits.revokedOfFormer
   const listed = new Set(revoked.slice(-room))
   const data = join(files.folder, 'etcd.new')
-  const admins = new EtcdAdmins({ ...tlsFilesOf(files), isPatient: true })
+  const admins = new EtcdAdmins({ ...tlsFilesOf(files), timeouts: 'long' })
   await etcd.stop()
   rmSync(data, { recursive: true, force: true })
   try {

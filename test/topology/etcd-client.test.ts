@@ -10,7 +10,7 @@ import { createAuthority, issue } from '../../cluster/x509.ts'
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
 import { directoryOf } from '../runtime/scope.ts'
 
-test('a slow handshake succeeds at a later call, or at once if the caller is patient', async (t) => {
+test('a slow handshake succeeds at a later call, or at once with the long timeouts', async (t) => {
   const authority = await createAuthority()
   const key = newKey()
   const subject = { host: 'h1', addresses: ['127.0.0.1'], publicKey: publicKeyOf(key) }
@@ -26,12 +26,12 @@ test('a slow handshake succeeds at a later call, or at once if the caller is pat
   }).unref()
   await once(server.listen(0, '127.0.0.1'), 'listening')
   const endpoints = [`127.0.0.1:${(server.address() as AddressInfo).port}`]
-  const call = (isPatient?: boolean) => {
-    const client = new EtcdClient({ endpoints, caFile, isPatient })
+  const call = (timeouts?: 'long') => {
+    const client = new EtcdClient({ endpoints, caFile, timeouts })
     return client.txn([], []).finally(() => client.close())
   }
   await t.throwsAsync(call(), { message: /cannot connect/ })
-  await t.throwsAsync(call(true), { code: 'PERMISSION_DENIED' })
+  await t.throwsAsync(call('long'), { code: 'PERMISSION_DENIED' })
   const client = new EtcdClient({ endpoints, caFile })
   t.teardown(() => client.close())
   const codes: string[] = []

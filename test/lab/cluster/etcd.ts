@@ -124,7 +124,7 @@ function installScript(host: Engine, script: string): void {
 export function connectAs(t: ExecutionContext, host: Engine, number: number): EtcdClient {
   const files = tlsFilesOf(clusterFiles(outer(host, stateDir)))
   const endpoints = [`${underlayOf(number - 1)}:7379`]
-  const client = new EtcdClient({ ...files, endpoints, isPatient: true })
+  const client = new EtcdClient({ ...files, endpoints, timeouts: 'long' })
   t.teardown(() => client.close())
   return client
 }

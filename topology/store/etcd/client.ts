@@ -50,16 +50,16 @@ export interface EtcdAccess extends TlsPaths {
   readonly currentEndpoints?: (() => readonly string[]) | undefined
   readonly user?: string | undefined
   readonly password?: string | undefined
-  /** Whether a failed call fails a command. Otherwise the caller repeats it, as the store does. */
-  readonly isPatient?: boolean | undefined
+  /** The default is `short`. `callOnce` takes its own timeout instead. */
+  readonly timeouts?: keyof typeof timeouts | undefined
 }
 
 /** The first timeouts for connecting and for a response. They double with each round over the endpoints. */
 const timeouts = {
   /** A caller that repeats its calls leaves a dead member quickly. */
-  quick: { connectMs: 400, responseMs: 600 },
-  /** On a busy host, the TLS handshake and a write to etcd's disk can each take over a second. */
-  patient: { connectMs: 2_000, responseMs: 2_500 },
+  short: { connectMs: 400, responseMs: 600 },
+  /** A failed call fails a command, and on a busy host a TLS handshake or a write can take over a second. */
+  long: { connectMs: 2_000, responseMs: 2_500 },
 } as const
 
 const limits = {
@@ -265,7 +265,7 @@ export class EtcdClient {
 
   async #call(path: string, request: Buffer): Promise<Buffer> {
     const deadline = performance.now() + limits.callMs
-    const { connectMs, responseMs } = this.#access.isPatient ? timeouts.patient : timeouts.quick
+    const { connectMs, responseMs } = timeouts[this.#access.timeouts ?? 'short']
     const slowness = this.#slowness
     const sizeMs = Math.min(Math.floor(request.length / limits.bytesPerMs), limits.sizeMsMax)
     let last: StoreError | undefined
@@ -321,7 +321,7 @@ export class EtcdClient {
           if (error?.code === status.DEADLINE_EXCEEDED) this.#reconnect(client)
           if (error !== null) return reject(this.#storeError(where, error))
           this.#reasons.delete(where)
-          if (performance.now() - began < timeouts.quick.responseMs / 2) this.#slowness = 1
+          if (performance.now() - began < timeouts.short.responseMs / 2) this.#slowness = 1
           resolve(response ?? Buffer.alloc(0))
         },
       )
