@@ -2,7 +2,7 @@
  * Waiting for a restart of etcd. The voters restart it a few seconds after a host has left, which is when an operator
  * types the next command, and a cluster with one voter has no store meanwhile. A long outage fails at once.
  */
-import { StoreError } from '../topology/error.ts'
+import { waitForStore } from '../topology/store/outage.ts'
 import type { Store } from '../topology/store/store.ts'
 import { hasCode } from '../values/error.ts'
 
@@ -19,7 +19,8 @@ export async function whenStoreResponds<Result>(
   command: () => Promise<Result>,
 ): Promise<Result> {
   for (let attempt = 1; ; attempt++) {
-    const responds = await waitForStore(store)
+    // The command runs in any case, because it can say better than the store what the operator should do.
+    const responds = await waitForStore(store, limits.waitMs)
     try {
       return await command()
     } catch (error) {
@@ -27,16 +28,5 @@ export async function whenStoreResponds<Result>(
       const isOutage = hasCode(error, 'UNREACHABLE', 'TIMEOUT')
       if (!isOutage || !responds || attempt === limits.attempts) throw error
     }
-  }
-}
-
-/** The command runs in any case, because it can say better than the store what the operator should do. */
-async function waitForStore(store: Store): Promise<boolean> {
-  try {
-    await store.check(() => {}, { waitMs: limits.waitMs })
-    return true
-  } catch (error) {
-    if (error instanceof StoreError) return false
-    throw error
   }
 }

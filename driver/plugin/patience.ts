@@ -1,30 +1,39 @@
 /**
- * Waiting for a slow store. Docker does not repeat a call that fails, so the calls that create a network or start a
- * container wait for most of the time that Docker gives them. Calls that remove something do not wait, because the
- * reconciler completes their work.
+ * Waiting for a slow store. Docker does not repeat a call that fails, so the calls wait for most of the time that
+ * Docker gives them. It ignores a failed removal, whose name, subnet or address would then stay in use until the
+ * reconciler deletes it.
  */
 
+import { waitForStore } from '../../topology/store/outage.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { cachedByIdentity } from '../../values/cache.ts'
 import type { Call, CallContext } from './call.ts'
 
-/** How long a transaction waits. It leaves time to respond within the limit of server.ts. */
+/** How long a call waits. It leaves time to respond within the limit of server.ts. */
 const waitMs = 17_000
 
 /** EndpointOperInfo writes nothing, but reads an index that CreateEndpoint fills. */
 const creating = /\.(Request\w+|Create\w+|EndpointOperInfo|Join|ProgramExternalConnectivity)$/
+const removing = /\.(Release\w+|Delete\w+|Leave|RevokeExternalConnectivity)$/
 
-/** Returns the handlers, of which those that create something wait for the store. */
+/** Returns the handlers, of which those that create or remove something wait for the store. */
 export function patientCalls(
   calls: Readonly<Record<string, Call>>,
 ): Readonly<Record<string, Call>> {
-  const patient =
-    (call: Call): Call =>
-    (context, body) =>
-      call(patientContext(context), body)
   return Object.fromEntries(
-    Object.entries(calls).map(([name, call]) => [name, creating.test(name) ? patient(call) : call]),
+    Object.entries(calls).map(([name, call]) => [name, patientCall(name, call)]),
   )
+}
+
+function patientCall(name: string, call: Call): Call {
+  if (creating.test(name)) return (context, body) => call(patientContext(context), body)
+  if (!removing.test(name)) return call
+  // Leave and DeleteEndpoint respond before their commits, which would lose their order if they were repeated.
+  return async (context, body) => {
+    const { store } = context
+    if (store.problem?.code === 'store-unreachable') await waitForStore(store, waitMs)
+    return call(context, body)
+  }
 }
 
 /** All calls share one view of the store, because indexes are cached by the identity of their store. */

@@ -2,7 +2,8 @@
 import test from 'ava'
 import { must, obey, remedyIn } from '../../lab/cluster/commands.ts'
 import { type DockerCluster, startMachines } from '../../lab/cluster/docker-hosts.ts'
-import { onUnderlay, tokenIn } from '../../lab/cluster/state.ts'
+import { etcdPid } from '../../lab/cluster/etcd.ts'
+import { onUnderlay, problemsOf, slowMs, tokenIn } from '../../lab/cluster/state.ts'
 import { type ComposeVersion, composeWith } from '../../lab/docker/compose.ts'
 import { type Engine, image } from '../../lab/engine.ts'
 import { examplesOf } from '../../lab/install/manual.ts'
@@ -64,6 +65,7 @@ test.serial(
       await engine.mustDocker('network', 'create', ...flags, `web${at}`)
     }
     const token = tokenIn(await must(h1, 'cluster', 'init', '--no-encrypt', ...onUnderlay))
+    const first = await etcdPid(h1)
     const { stderr } = await h2.midonet('cluster', 'join', token)
     t.regex(
       stderr,
@@ -71,6 +73,10 @@ test.serial(
     )
     await h2.mustDocker('network', 'rm', 'web1')
     await must(h2, 'cluster', 'join', token)
+    // The refused join has revoked a certificate, so the only voter restarts etcd. The status reports that outage.
+    const isOther = (pid: string) => pid !== '' && pid !== first
+    await eventually(t, () => etcdPid(h1), isOther, slowMs)
+    for (const engine of [h1, h2]) await eventually(t, () => problemsOf(engine), {})
   },
 )
 

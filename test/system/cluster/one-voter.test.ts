@@ -2,8 +2,8 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { put, revoke } from '../../../cluster/registry.ts'
-import { must, mustType, obey } from '../../lab/cluster/commands.ts'
-import { killServices } from '../../lab/cluster/docker-hosts.ts'
+import { block, must, mustType, obey } from '../../lab/cluster/commands.ts'
+import { killServices, startMachines } from '../../lab/cluster/docker-hosts.ts'
 import {
   assertUnprivileged,
   canWrite,
@@ -130,6 +130,41 @@ test.serial(
     await sleep(8_000)
     t.is(await etcdPid(one), second)
     t.deepEqual(await problemsOf(one), {})
+  },
+)
+
+test.serial(
+  'a name, a subnet and an address that Docker releases during a short outage are free after it',
+  async (t) => {
+    const one = (await startMachines(1)).closeAfter(t).engine(0)
+    await form([one])
+    await one.mustDocker('network', 'create', '-d', 'midonet', 'plain')
+    await must(one, 'network', 'create', 'narrow', '--subnet', '10.6.0.0/24')
+    await must(one, 'network', 'create', 'kept', '--subnet', '10.7.0.0/24')
+    const start = () => one.sleeper('web', 'kept', '--ip', '10.7.0.9', '-p', '8080:80')
+    await start()
+
+    const unblock = await block(one, 'tcp dport 7379')
+    await waitForProblem(one, 'store-unreachable')
+    // Every transaction outlasts the first 2 seconds of an outage.
+    await sleep(2_000)
+    await Promise.all([
+      one.mustDocker('network', 'rm', 'plain'),
+      one.mustDocker('network', 'rm', 'narrow'),
+      one.mustDocker('rm', '--force', 'web'),
+      sleep(2_000).then(unblock),
+    ])
+
+    const results = await Promise.allSettled([
+      must(one, 'network', 'create', 'plain'),
+      must(one, 'network', 'create', 'wide', '--subnet', '10.6.0.0/16'),
+      start(),
+    ])
+    t.deepEqual(
+      results.filter(({ status }) => status === 'rejected'),
+      [],
+    )
+    await eventually(t, () => problemsOf(one), {})
   },
 )
 
