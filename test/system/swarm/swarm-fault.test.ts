@@ -15,7 +15,7 @@ import {
 } from '../../lab/docker/swarm-web.ts'
 import type { Engine } from '../../lab/engine.ts'
 import { waitForPasses } from '../../lab/timers.ts'
-import { eventually } from '../../wait.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
 const notOnLeader = ['--constraint', 'node.hostname!=m1']
 
@@ -60,6 +60,13 @@ async function leaderAt(engine: Engine): Promise<string> {
   return /^(\S+) Leader$/m.exec(stdout)?.[1] ?? stderr
 }
 
+/** Demotes a manager. Until the leader has removed it from Raft, it counts as lost, and prevents the next demotion. */
+async function demote(leader: Engine, name: string): Promise<void> {
+  await leader.mustDocker('node', 'demote', name)
+  const read = () => leader.mustDocker('node', 'inspect', '-f', '{{json .ManagerStatus}}', name)
+  await waitFor(`the demotion of ${name}`, read, 'null', swarmMs)
+}
+
 /** The endpoints of the containers that run on a machine, on networks of the plugin. */
 async function endpointsOn(engine: Engine): Promise<readonly string[]> {
   const format = '{{range .NetworkSettings.Networks}}{{println .NetworkID .EndpointID}}{{end}}'
@@ -92,7 +99,7 @@ for (const others of ['managers', 'workers'])
     const swarm = await useSwarm(t)
     const { leader } = swarm
     const home = swarm.machine(1)
-    if (others === 'workers') await leader.mustDocker('node', 'demote', 'm2', 'm3')
+    if (others === 'workers') for (const name of ['m2', 'm3']) await demote(leader, name)
     const check = ['--health-cmd', 'true', '--health-interval', '2s']
     await createWeb(swarm, 'web', '--replicas', '2', ...notOnLeader, ...check)
     await eventually(t, () => activeMembers(home), 2)
