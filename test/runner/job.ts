@@ -60,7 +60,7 @@ export function against(
 }
 
 /**
- * The settings of a system test that runs for `SOAK_SECONDS`. It is often idle for a moment, so without a reservation
+ * The settings of a system test that runs for ten minutes or more. It is often idle for a moment, so without a reservation
  * all of them would start together, and starve each other's agents.
  */
 export const soak = { shards: ['soaks'], processors: 2 / 3 } as const

@@ -148,6 +148,13 @@ test('soaks runs every unit test with random cases, at full size and with the se
   )
 })
 
+test('each job that lasts as long as a soak reserves processors', (t) => {
+  const seconds = JSON.parse(textOf('runner/durations.json')).soaks
+  const long = plan.filter((job) => job.shards.includes('soaks') && seconds[nameOf(job)] >= 600)
+  t.true(long.map(nameOf).includes('soak'))
+  t.deepEqual(long.filter((job) => job.processors === undefined).map(nameOf), [])
+})
+
 /** The constructs that bypass the seed of the run, each with a sample and the files that may use it. */
 const unseeded: readonly (readonly [pattern: RegExp, sample: string, ...allowed: string[]])[] = [
   [/['"]fast-check['"]/, "import fc from 'fast-check'", 'fast-check.ts'],

@@ -10,7 +10,8 @@ const bundle = (...names: string[]) => ({ files: filesOf(...names), isBundled: t
 export const jobs: readonly Job[] = [
   { ...bundle('docker', 'publish', 'compose', 'life-cycle', 'observe'), shards: ['default'] },
   { ...bundle('tenant', 'security-groups', 'egress', 'isolation'), shards: ['default'] },
-  { files: filesOf('agentless'), shards: ['default', 'soaks'] },
+  { files: filesOf('agentless'), shards: ['default'] },
+  { files: filesOf('agentless'), ...soak },
   { files: filesOf('user-reports'), shards: ['faults'] },
   { files: filesOf('compose'), shards: ['versions'], needs: ['docker-sid'] },
   { files: filesOf('connections'), shards: ['soaks'] },
