@@ -91,7 +91,15 @@ export const calls = {
     z.object({ host: hostIdSchema, etcd: z.int().optional(), format: z.int().optional() }),
   ],
   /** Returns whether the host's store works, and the revision of its data if it is a voter. */
-  standing: [z.object({}), z.object({ hasStore: z.boolean(), revision: z.number().optional() })],
+  standing: [
+    z.object({}),
+    z.object({
+      hasStore: z.boolean(),
+      revision: z.number().optional(),
+      /** True if the voter's etcd has not answered, so that it may have more than `revision`. */
+      isEtcdSilent: z.boolean().optional(),
+    }),
+  ],
   /** Lets a voter change the ledger on behalf of the caller. */
   amend: [amendmentSchema, z.object({ tokens: z.array(tokenSchema) })],
   /** Returns why the host cannot encrypt, and the inner subnet that it would use. */

@@ -111,9 +111,12 @@ export async function recover(member: Member, report: Report): Promise<void> {
   }
   report('checked that the cluster has no quorum')
   for (const { host, address, isVoter } of member.membership.roster.members) {
-    if (!isVoter || standings.some(({ id }) => id === host)) continue
-    const name = member.store?.get('host', host)?.name ?? address
-    report(`warning: the voter ${name} did not answer; changes that only it has are not kept`)
+    if (!isVoter || host === member.host.hostId) continue
+    const standing = others.find(({ id }) => id === host)
+    if (standing !== undefined && !standing.isEtcdSilent) continue
+    const voter = `the voter ${member.store?.get('host', host)?.name ?? address}`
+    const silent = standing === undefined ? voter : `the etcd of ${voter}`
+    report(`warning: ${silent} did not answer; changes that only it has are not kept`)
   }
   const { files } = member.host
   const isFollowed =

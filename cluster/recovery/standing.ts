@@ -40,7 +40,7 @@ export async function ownStanding(member: MemberView): Promise<ResponseOf<'stand
   admins.close()
   // An etcd that has started without a quorum serves no client. The replica has followed it closely.
   const replicated = store instanceof EtcdStore ? store.etcdRevision : 0
-  return { hasStore, revision: status?.revision ?? replicated }
+  return { hasStore, revision: status?.revision ?? replicated, isEtcdSilent: status === undefined }
 }
 
 /** Returns the standing of each host that answers, that of this host first. */
@@ -51,7 +51,9 @@ async function readStandings(member: MemberView): Promise<readonly Standing[]> {
     if (standing?.from === undefined) return []
     const { id } = standing.from
     const revision = isVoterIn(membership.roster, id) ? standing.revision : undefined
-    return [{ hasStore: standing.hasStore, revision, id, address }]
+    return [
+      { hasStore: standing.hasStore, isEtcdSilent: standing.isEtcdSilent, revision, id, address },
+    ]
   }
   const [own, ...others] = await Promise.all([
     ownStanding(member),

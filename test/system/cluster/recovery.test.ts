@@ -119,3 +119,18 @@ test.serial('recover waits for a voter that answers slowly', async (t) => {
   await waitForProblem(h1, 'cluster-no-quorum')
   t.regex(await outputOf(h2, 'cluster', 'recover'), /the voter h1 is running and has newer data/)
 })
+
+test.serial('recover warns about a voter whose agent answers without its etcd', async (t) => {
+  const [h1, h2, h3] = makeMachines(t, 3)
+  await startCluster(h1, h2, h3)
+  await h3.kill()
+  const rules =
+    'chain in { type filter hook input priority 0; tcp dport 7379-7380 drop; tcp sport 7379-7380 drop; }'
+  await h2.stage.sh(`nft 'table ip cut { ${rules}; }'`)
+  await Promise.all([h1, h2].map((machine) => waitForProblem(machine, 'store-unreachable')))
+  const output = await mustType(h1, 'midonet', 'cluster', 'recover')
+  t.deepEqual(output.match(/warning: .* did not answer/g)?.toSorted(), [
+    'warning: the etcd of the voter h2 did not answer',
+    'warning: the voter h3 did not answer',
+  ])
+})
