@@ -23,6 +23,7 @@ test.before(async (t) => {
 })
 
 test.beforeEach((t) => t.timeout(300_000))
+test.afterEach.always('show the logs of the agents', (t) => machines?.logFailure(t))
 test.after.always(() => machines?.close())
 
 function compose(engine: Engine, project: string, network: string, words: string) {
