@@ -3,11 +3,12 @@
  * another. The test acts as Docker on the plugin socket, and containers are network namespaces.
  */
 
-import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
+import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, openSync, readFileSync } from 'node:fs'
 import { dockerId, endpointBody, joinBody, networkBody } from '../driver/agent.ts'
 import { cli, main } from '../lab/bundle.ts'
+import { runCommandSync } from '../lab/command.ts'
 import { post, send } from '../socket-request.ts'
 import { waitFor } from '../wait.ts'
 
@@ -29,8 +30,8 @@ export interface Status {
 
 /** A command's output; of one that fails, both streams. */
 export function run(...[command = '', ...args]: readonly string[]): string {
-  const { stdout, stderr, status } = spawnSync(command, args, { encoding: 'utf8' })
-  return status === 0 ? stdout : `${stdout}${stderr}`
+  const { code, stdout, stderr } = runCommandSync(command, args)
+  return code === 0 ? stdout : `${stdout}${stderr}`
 }
 
 interface Joined {

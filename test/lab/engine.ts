@@ -9,7 +9,7 @@
  * PID 1 of the namespaces exits when its standard input closes, so all processes inside end with the test.
  */
 
-import { type ChildProcess, execFile, spawn, spawnSync } from 'node:child_process'
+import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { get, request } from 'node:http'
@@ -22,10 +22,12 @@ import type { Status } from '../../diagnostics/status/status.ts'
 import { send } from '../socket-request.ts'
 import { waitFor } from '../wait.ts'
 import { main } from './bundle.ts'
+import { type Result, runCommand } from './command.ts'
 import { EngineError, removeCgroups, startMachine } from './docker/engine-machine.ts'
 import { slowness } from './slowness.ts'
 import type { Named } from './stage.ts'
 
+export type { Result } from './command.ts'
 export { EngineError, hostAddress, outsideAddress } from './docker/engine-machine.ts'
 
 /** An emulated machine is slow. */
@@ -34,17 +36,10 @@ const isEmulated = process.env.MIDONET_VM === '1'
 export const limits = {
   commandMs: isEmulated ? 240_000 : 120_000,
   startMs: isEmulated ? 300_000 : 60_000,
-  outputSizeMax: 64 * 1024 * 1024,
 } as const
 
 /** The name of the test image, which contains busybox. */
 export const image = 'midonet-test'
-
-export interface Result {
-  readonly code: number
-  readonly stdout: string
-  readonly stderr: string
-}
 
 /** Counts of the resources that could leak. */
 export type Leftovers = Readonly<Record<string, number>>
@@ -527,14 +522,7 @@ function getJson<T>(socketPath: string, path: string): Promise<T> {
 }
 
 function execute(command: string, args: readonly string[]): Promise<Result> {
-  const options = { env, timeout: limits.commandMs, maxBuffer: limits.outputSizeMax }
-  return new Promise((resolve) => {
-    const child = execFile(command, [...args], options, (error, stdout, stderr) => {
-      const code = error === null ? 0 : typeof error.code === 'number' ? error.code : 255
-      resolve({ code, stdout, stderr })
-    })
-    child.stdin?.end()
-  })
+  return runCommand(command, args, { env, timeout: limits.commandMs, input: '' })
 }
 
 function tailOf(file: string): string {

@@ -5,9 +5,10 @@
  *   etcd ── hs-store ═ Linux bridge in namespace hs-net ═ under0 in hs-1, hs-2, hs-3
  *   station a: namespace hs-a, eth0 ═ va in the namespace of its host
  */
-import { execFile, spawn, spawnSync } from 'node:child_process'
+import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { waitFor } from '../wait.ts'
+import { runCommand } from './command.ts'
 import { EtcdCluster } from './etcd/etcd-cluster.ts'
 import { type Machine, type Named, Stage } from './stage.ts'
 import { WallClock } from './wall-clock.ts'
@@ -41,7 +42,6 @@ export class HostsError extends Error {
 export const storeAddress = '192.168.77.254'
 /** The errors after which an idempotent transaction is sent again. */
 const repeatable = ['UNREACHABLE', 'OUTCOME_UNKNOWN']
-const outputMax = 1 << 24
 /** An environment without npm's PATH entries, one of which contains another `nft`. */
 export const env = { ...process.env, PATH: '/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin' }
 
@@ -63,14 +63,7 @@ export function sh(script: string): void {
 export function namespace(name: string): Machine {
   return {
     name,
-    run: (command, ...args) =>
-      new Promise((resolve) => {
-        const words = ['netns', 'exec', name, command, ...args]
-        execFile('ip', words, { env, maxBuffer: outputMax }, (error, stdout, stderr) => {
-          const code = error === null ? 0 : typeof error.code === 'number' ? error.code : -1
-          resolve({ code, stdout, stderr })
-        })
-      }),
+    run: (command, ...args) => runCommand('ip', ['netns', 'exec', name, command, ...args], { env }),
     spawn: (command, ...args) =>
       spawn('ip', ['netns', 'exec', name, command, ...args], {
         env,

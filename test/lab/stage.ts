@@ -3,13 +3,14 @@
  * machine and in a guest.
  */
 
-import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
+import { type ChildProcess, spawn } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { send } from '../socket-request.ts'
 import { waitFor } from '../wait.ts'
 import { cli, main } from './bundle.ts'
+import { type Result, runCommandSync } from './command.ts'
 
 /** A topology object in the API's format. */
 export interface Named {
@@ -19,10 +20,7 @@ export interface Named {
 
 /** The machine on which a stage runs. */
 export interface Machine {
-  run(
-    command: string,
-    ...args: string[]
-  ): Promise<{ readonly code: number; readonly stdout: string; readonly stderr: string }>
+  run(command: string, ...args: string[]): Promise<Result>
   spawn(command: string, ...args: string[]): ChildProcess
   close(): Promise<void>
   /** The name of the machine's network namespace, if it is one. */
@@ -35,10 +33,7 @@ export interface Machine {
 
 /** The machine of this process, for tests that run in a guest. */
 export const guest: Machine = {
-  async run(command, ...args) {
-    const { status, stdout, stderr } = spawnSync(command, args, { encoding: 'utf8' })
-    return { code: status ?? -1, stdout, stderr }
-  },
+  run: async (command, ...args) => runCommandSync(command, args),
   spawn: (command, ...args) => spawn(command, args, { stdio: ['ignore', 'pipe', 'pipe'] }),
   async close() {},
 }

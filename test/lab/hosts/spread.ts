@@ -2,12 +2,11 @@
  * An adapter that runs a single-host suite on three hosts. `Stage.place` spreads the endpoints over the
  * hosts, whose agents share one store.
  */
-import { execFile } from 'node:child_process'
+import { runCommand } from '../command.ts'
 import { env, hostName, makeHosts, namespace, startStore, stopStore, underlayOf } from '../hosts.ts'
 import { type Machine, Stage } from '../stage.ts'
 
 const count = 3
-const outputMax = 1 << 24
 
 /** Remounts /sys for the network namespace, and keeps sharing the named namespaces. */
 const entered = 'mount --make-rprivate /sys; mount -t sysfs sysfs /sys; exec "$@"'
@@ -35,19 +34,10 @@ function hostAt(index: number): Machine {
   const name = hostName(index)
   return {
     ...namespace(name),
-    run: (command, ...args) =>
-      new Promise((resolve) => {
-        const mounts = ['unshare', '--mount', '--propagation', 'unchanged']
-        const words = [`--net=/run/netns/${name}`, ...mounts, 'sh', '-c', entered, 'sh', command]
-        execFile(
-          'nsenter',
-          [...words, ...args],
-          { env, maxBuffer: outputMax },
-          (error, stdout, stderr) => {
-            const code = error === null ? 0 : typeof error.code === 'number' ? error.code : -1
-            resolve({ code, stdout, stderr })
-          },
-        )
-      }),
+    run: (command, ...args) => {
+      const mounts = ['unshare', '--mount', '--propagation', 'unchanged']
+      const words = [`--net=/run/netns/${name}`, ...mounts, 'sh', '-c', entered, 'sh', command]
+      return runCommand('nsenter', [...words, ...args], { env })
+    },
   }
 }
