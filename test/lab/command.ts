@@ -3,6 +3,7 @@
  * connections grows with the speed of the machine.
  */
 import { execFile, spawnSync } from 'node:child_process'
+import { setMaxListeners } from 'node:events'
 
 export const outputSizeMax = 64 * 1024 * 1024
 
@@ -32,7 +33,10 @@ export class OutputError extends Error {
 export function runCommand(
   command: string,
   args: readonly string[],
-  { input, ...options }: CommandOptions & { readonly input?: string } = {},
+  {
+    input,
+    ...options
+  }: CommandOptions & { readonly input?: string; readonly signal?: AbortSignal } = {},
 ): Promise<Result> {
   return new Promise((resolve, reject) => {
     const bounded = { ...options, maxBuffer: outputSizeMax }
@@ -41,9 +45,36 @@ export function runCommand(
       else if (error.code === 'ERR_CHILD_PROCESS_STDIO_MAXBUFFER')
         reject(new OutputError(command, args))
       else if (typeof error.code === 'number') resolve({ code: error.code, stdout, stderr })
-      else resolve(withoutStatus(command, error.signal ?? error.code, stdout, stderr))
+      else {
+        const reason = options.signal?.reason ?? error.signal ?? error.code
+        resolve(withoutStatus(command, reason, stdout, stderr))
+      }
     })
     if (input !== undefined) child.stdin?.end(input === '' ? undefined : input)
+  })
+}
+
+/**
+ * Runs a command once for each list of arguments, all at the same time. They slow each other down, so the
+ * timeout starts again whenever one of them ends. @throws OutputError
+ */
+export function runConcurrently(
+  command: string,
+  argumentLists: readonly (readonly string[])[],
+  { timeout, ...options }: CommandOptions & { readonly timeout: number },
+): Promise<Result[]> {
+  const stalled = new AbortController()
+  setMaxListeners(argumentLists.length, stalled.signal)
+  const reason = `a timeout: none of the concurrent commands ended for ${timeout} ms`
+  const timer = setTimeout(() => stalled.abort(reason), timeout)
+  const results = argumentLists.map((args) =>
+    runCommand(command, args, { ...options, input: '', signal: stalled.signal }).finally(() =>
+      timer.refresh(),
+    ),
+  )
+  return Promise.allSettled(results).then(() => {
+    clearTimeout(timer)
+    return Promise.all(results)
   })
 }
 

@@ -22,7 +22,7 @@ import type { Status } from '../../diagnostics/status/status.ts'
 import { send } from '../socket-request.ts'
 import { waitFor } from '../wait.ts'
 import { main } from './bundle.ts'
-import { type Result, runCommand } from './command.ts'
+import { type Result, runCommand, runConcurrently } from './command.ts'
 import { EngineError, removeCgroups, startMachine } from './docker/engine-machine.ts'
 import { slowness } from './slowness.ts'
 import type { Named } from './stage.ts'
@@ -186,9 +186,14 @@ export class Engine {
 
   /** Runs docker and returns its output. @throws EngineError when it fails */
   async mustDocker(...args: string[]): Promise<string> {
-    const { code, stdout, stderr } = await this.docker(...args)
-    if (code === 0) return stdout.trim()
-    throw new EngineError(`docker ${args.join(' ')}: ${stderr.trim()}`)
+    return outputOfDocker(args, await this.docker(...args))
+  }
+
+  /** Runs docker for each list of arguments, all at the same time. @throws EngineError when one fails */
+  async mustDockerConcurrently(argumentLists: readonly (readonly string[])[]): Promise<string[]> {
+    const entered = argumentLists.map((args) => this.enter(docker, args))
+    const results = await runConcurrently('nsenter', entered, { env, timeout: limits.commandMs })
+    return results.map((result, at) => outputOfDocker(argumentLists[at] ?? [], result))
   }
 
   /** Runs a script with `words` as $0, $1 and so on, and returns its output. @throws EngineError when it fails */
@@ -523,6 +528,11 @@ function getJson<T>(socketPath: string, path: string): Promise<T> {
 
 function execute(command: string, args: readonly string[]): Promise<Result> {
   return runCommand(command, args, { env, timeout: limits.commandMs, input: '' })
+}
+
+function outputOfDocker(args: readonly string[], { code, stdout, stderr }: Result): string {
+  if (code === 0) return stdout.trim()
+  throw new EngineError(`docker ${args.join(' ')}: ${stderr.trim()}`)
 }
 
 function tailOf(file: string): string {

@@ -1,6 +1,6 @@
 /** Tests of the functions with which system tests run commands. */
 import test from 'ava'
-import { outputSizeMax, runCommand, runCommandSync } from '../lab/command.ts'
+import { outputSizeMax, runCommand, runCommandSync, runConcurrently } from '../lab/command.ts'
 import { guest } from '../lab/stage.ts'
 
 const runners = {
@@ -40,3 +40,18 @@ for (const [name, run] of Object.entries(runners)) {
     })
   })
 }
+
+test('concurrent commands may together take longer than the timeout', async (t) => {
+  const seconds = ['1', '2', '3', '4', '5', '6']
+  const scripts = seconds.map((delay) => ['-c', `sleep ${delay}; echo ${delay}`])
+  t.deepEqual(
+    await runConcurrently('sh', scripts, { timeout: 5_000 }),
+    seconds.map((delay) => ({ code: 0, stdout: `${delay}\n`, stderr: '' })),
+  )
+})
+
+test('concurrent commands are ended when none of them makes progress', async (t) => {
+  const stderr = 'sleep ended with a timeout: none of the concurrent commands ended for 100 ms\n'
+  const ended = { code: 255, stdout: '', stderr }
+  t.deepEqual(await runConcurrently('sleep', [['60'], ['60']], { timeout: 100 }), [ended, ended])
+})

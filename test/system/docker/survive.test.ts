@@ -309,7 +309,10 @@ test.serial(
     const before = await engine.leftovers()
     await network('crowd', '10.9.0.0/24')
     const names = Array.from({ length: sizes.crowd }, (_, at) => `crowd${at}`)
-    await Promise.all(names.map((name) => engine.sleeper(name, 'crowd')))
+    const run = ['run', '-d', '--network', 'crowd']
+    await engine.mustDockerConcurrently(
+      names.map((name) => [...run, '--name', name, image, 'sleep', '1000000']),
+    )
     const format = '{{.NetworkSettings.Networks.crowd.IPAddress}}'
     const addresses = (await engine.mustDocker('inspect', '-f', format, ...names)).split('\n')
     t.is(new Set(addresses).size, names.length)
@@ -327,12 +330,10 @@ test.serial(`the IPAM driver gives ${sizes.callers} callers different addresses`
   const ipam = ['--driver', 'midonet', '--ipam-driver', 'midonet', '--subnet', '10.10.0.0/24']
   await engine.mustDocker('network', 'create', ...ipam, 'drawn')
   const names = Array.from({ length: sizes.callers }, (_, at) => `drawn${at}`)
-  await Promise.all(
-    names.map((name) =>
-      engine.mustDocker('create', '--network', 'drawn', '--name', name, image, 'sleep', '9999'),
-    ),
+  await engine.mustDockerConcurrently(
+    names.map((name) => ['create', '--network', 'drawn', '--name', name, image, 'sleep', '9999']),
   )
-  await Promise.all(names.map((name) => engine.mustDocker('start', name)))
+  await engine.mustDockerConcurrently(names.map((name) => ['start', name]))
   const format = '{{.NetworkSettings.Networks.drawn.IPAddress}}'
   const addresses = (await engine.mustDocker('inspect', '-f', format, ...names)).split('\n')
   t.is(new Set(addresses).size, names.length)
