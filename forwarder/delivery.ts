@@ -25,7 +25,7 @@ import { Executor } from './executor.ts'
 import { actionsOf, branches, flowActions, lengthOf, limitLength } from './flow/actions.ts'
 import type { Flow } from './flow/table.ts'
 import { probeOf } from './neighbor-probe.ts'
-import { Denials, mayOpen, type Noted, reasonOf } from './observe/denials.ts'
+import { Denials, isTcpOpening, mayOpen, type Noted, reasonOf } from './observe/denials.ts'
 import { Drops } from './observe/drops.ts'
 import { traceText } from './observe/trace.ts'
 import {
@@ -406,6 +406,8 @@ export class Delivery {
   #installForwarding(current: PacketContext): void {
     const { sim } = this.#dependencies
     const { key, installable } = current
+    // The flow of a reply without ACK, such as a reset, would also drop denied SYNs, and nothing would count them.
+    if (sim.check !== undefined && isTcpOpening(key, sim.mask)) return
     const hasFlow = installable && !sim.context.unkeyed
     const wide = hasFlow ? this.#widening?.flowFor(key, sim) : undefined
     if (wide !== undefined && this.#dependencies.flows.install(wide) !== undefined) return

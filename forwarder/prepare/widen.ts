@@ -9,7 +9,6 @@ import { etherType, ipDst, ipSrc, tpPorts, tpSrc } from '../../packet/key-fields
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { NewFlow } from '../flow/installer.ts'
-import { isTcpOpening } from '../observe/denials.ts'
 import { hasGuardedPorts, isPassive, predict } from './predict.ts'
 
 /**
@@ -41,8 +40,6 @@ export class Widening {
     const port = this.#topology.ingressOf(key)
     const isWorkload = port?.kind === 'bridge' && port.hasStaticEntries
     if ((tpPorts(read) | ipDst(read) | (isWorkload ? 0 : ipSrc(read))) === 0) return undefined
-    // The flow would also match the denied SYNs of other peers, which must reach the agent to be counted.
-    if (plain.check !== undefined && isTcpOpening(key, read)) return undefined
     const side = openSideOf(read, isWorkload)
     if (side === undefined) return undefined
     const sim = this.#sim

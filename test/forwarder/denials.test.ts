@@ -119,6 +119,17 @@ test('a request that both ports deny is reported with the rule of its sender', (
   t.like(reported(here), [{ by: 'first' }])
 })
 
+for (const [name, flags] of Object.entries({ reset: 0x04, SYN: 0x02, FIN: 0x01 }))
+  test(`a ${name} without ACK that passes as a reply does not hide later denials`, (t) => {
+    const here = world()
+    t.is(here.send('i2', tcp(2, 1, 443, 40_000)).length, 1)
+    t.is(here.send('i1', tcp(1, 2, 40_000, 443, flags)).length, 1)
+    for (const srcPort of [5000, 5001]) t.deepEqual(here.send('i1', tcp(1, 2, 40_001, srcPort)), [])
+    const denials = reported(here)
+    t.like(denials[0], { src: '10.0.0.1', dst: '10.0.0.2', port: 40_001 })
+    t.is(sum(denials), 2)
+  })
+
 test('each denied client has a separate flow, so that the datapath counts per client', (t) => {
   const here = world()
   here.send('i1', tcp(1, 2, 22))
