@@ -329,7 +329,7 @@ export class Delivery {
   /** Handles a packet that failed a reply check. Other packets with the same key may still be replies. */
   #denyNonReply(current: PacketContext): void {
     const { sim, now } = this.#dependencies
-    sim.isObserved = false
+    sim.observedBy = undefined
     this.#drops.count(reasonOf(sim))
     this.#resetRevoked(current)
     // A late reply is not reported as denied traffic, and the agent itself counts the packets that it rejects.

@@ -103,15 +103,16 @@ export async function traceBetween(
   return { ...trips.at(-1), ways, verdict, result, notes, typedVerdict, entries, text }
 }
 
-/** Returns a sentence if the request, or the lookup of its name, passes only because of observe mode. */
+/** Returns a sentence if the request, its reply, or the lookup of its name passes only because of observe mode. */
 function observeNotes(
   dependencies: TraceDependencies,
   { start, dnsName }: PathRequest,
   trips: readonly RoundTrip[],
 ): readonly string[] {
-  const chains = trips
-    .flatMap(({ there, arrival }) => [...there.typedSteps, ...(arrival?.typedSteps ?? [])])
-    .flatMap((step) => (step.code === 'observe-only' ? step.chain.id : []))
+  const chains = observingChains(trips.flatMap(({ there, arrival }) => [there, arrival]))
+  const ofReply = observingChains(trips.flatMap(({ back, backArrival }) => [back, backArrival]))
+  if (chains.length === 0 && ofReply.length > 0)
+    return ['Without observe mode, the replies would be dropped.']
   const client = dependencies.reader.get('endpoint', dnsName?.client)
   const isObservedName =
     dnsName !== undefined &&
@@ -129,6 +130,13 @@ function observeNotes(
       ? !isObservedName && mayMatchByAddress(dependencies.reader, start)
       : dependsOnRemoteLookups(dependencies, start))
   return [`Without observe mode, the connection ${isDoubtful ? 'may' : 'would'} be denied.`]
+}
+
+/** Returns the ids of the chains that let a packet pass only because they are in observe mode. */
+function observingChains(traces: readonly RoundTrip['back'][]): readonly string[] {
+  return traces
+    .flatMap((trace) => trace?.typedSteps ?? [])
+    .flatMap((step) => (step.code === 'observe-only' ? step.chain.id : []))
 }
 
 /** Follows a request, and withdraws the conclusions that depend on lookups which this host does not know. */

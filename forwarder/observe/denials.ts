@@ -324,7 +324,7 @@ export class Denials {
 
   /** Returns the record of the packet's connection, or the port's aggregate record if `isAlone` is false. */
   #know(key: FlowKey, sim: Simulation, reason: Reason, isAlone: boolean, nowMs: number): Known {
-    const by = sim.deniedBy?.id ?? ''
+    const by = responsibleFor(sim, reason)
     const place = this.#placeOf(key)
     const name = isAlone ? nameOf(place, key, sim, reason) : `${place} ${by} ${reason}`
     const existing = this.#known.get(name)
@@ -429,10 +429,15 @@ function isRemembered(key: FlowKey, reason: Reason): boolean {
   return isIp && !isEthDstMulticast(key) && !silent.has(reason) && !isProbeReply
 }
 
+/** Returns the id of the rule, route or VIP behind a reason, or an empty string. */
+function responsibleFor({ observedBy, deniedBy }: Simulation, reason: Reason): string {
+  return (reason === 'rule-observed' ? observedBy : deniedBy)?.id ?? ''
+}
+
 /** Returns the key of a record: the connection and its cause. */
-function nameOf(place: string, key: FlowKey, { deniedBy }: Simulation, reason: Reason): string {
+function nameOf(place: string, key: FlowKey, sim: Simulation, reason: Reason): string {
   const ends = key.subarray(ipSrcWord, portsWord).join('.')
-  const by = deniedBy?.id ?? ''
+  const by = responsibleFor(sim, reason)
   return `${place} ${inPort(key)} ${ipProto(key)} ${ends} ${portOf(key)} ${by} ${reason}`
 }
 

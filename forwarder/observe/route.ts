@@ -45,7 +45,7 @@ export function findRoute(dependencies: RouteDependencies, from: string, key: Fl
       from,
       sent: tupleOf(key),
       trip: withTunnel(from, trip),
-      ...(request.isObserved && { observedBy: request.deniedBy?.id ?? '' }),
+      ...(request.observedBy && { observedBy: request.observedBy.id }),
       ...(request.inspection?.sender === 'client' && { isInspected: true }),
     }
     return { route, unreported }

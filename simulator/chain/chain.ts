@@ -150,7 +150,7 @@ function isOnlyObserved(
   const isForRest = depth === 0 && rule.checks.length === 0 && !rule.invert
   const observes = chain.observes || chain === sim.observedChain
   if (!observes && !(isForRest && hasObserver && !hasEnforcer)) return false
-  sim.isObserved = true
+  sim.observedBy = rule
   sim.steps?.push({ code: 'observe-only', chain: ref(chain) })
   return true
 }

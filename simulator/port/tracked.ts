@@ -80,6 +80,7 @@ export function judgeTracked(
   const { context } = sim
   const requestAt = sim.steps?.length ?? 0
   const deniedBefore = sim.check && sim.deniedBy
+  const observedBefore = sim.observedBy
   const forward = judge(sim, chain, 'forward')
   if (!context.matchedDirection || !mayConnect(sim)) return forward
   const isAllowed = forward === 'accept'
@@ -101,7 +102,7 @@ export function judgeTracked(
     // Observe mode reports only what the group would deny, and the group would not deny a reply.
     if (sim.isObserved) {
       seeOpening(sim)
-      if (sim.isTrackedReply?.(zone, mark, sim.work) === true) sim.isObserved = false
+      if (sim.isTrackedReply?.(zone, mark, sim.work) === true) sim.observedBy = observedBefore
     }
     const owner = senderOf(sim, port)
     const track = { kind: 'track', zone, mark: (mark ^ openedBy.mask) >>> 0 } as const

@@ -107,8 +107,8 @@ export class Simulation extends Walk {
   check: Extract<ConnectionAction, { kind: 'checkReply' }> | undefined
   /** The error to return to the sender if the packet fails that check. */
   rejection: Rejection | undefined
-  /** Whether the packet passed only because the group that would deny it is in observe mode. */
-  isObserved = false
+  /** The last rule that would have denied the packet outside observe mode. */
+  observedBy: { readonly id: string } | undefined
   /** Set by a trace. This chain is evaluated as if it were in observe mode. */
   observedChain: VirtualChain | undefined
   /** Set if the forwarder must read the packet to learn or to protect the TLS server name. */
@@ -184,7 +184,7 @@ export class Simulation extends Walk {
     this.rejection = undefined
     this.reason = ''
     this.deniedBy = undefined
-    this.isObserved = false
+    this.observedBy = undefined
     this.inspection = undefined
     this.missing = undefined
     this.unreachable = undefined
@@ -281,6 +281,11 @@ export class Simulation extends Walk {
     if (action.kind === 'checkReply') this.check = action
     const sent = this.#changed ? this.#emitted : this.key
     if (hasSameEnds(sent, this.work)) this.#connectingFirst = this.#connecting.length
+  }
+
+  /** Whether the packet passed only because the group that would deny it is in observe mode. */
+  get isObserved(): boolean {
+    return this.observedBy !== undefined
   }
 
   /** Queues a meter action. It is emitted before the first output. */

@@ -214,3 +214,28 @@ test.serial('the remedy for a neighbor of an ingress list allows its other addre
   await engine.sleeper('spare', withPolicy('shop', { 'allowed-addresses': '10.1.0.201' }))
   t.is(await borrow('spare', '10.1.0.201'), 0)
 })
+
+test.serial('a reply through another network is observed by the list that it passes', async (t) => {
+  const create = ['network', 'create', '-d', 'midonet', '-o', 'org.midonet.router=split']
+  for (const name of ['first', 'second', 'third']) await engine.mustDocker(...create, name)
+  // The default route is on the first network, whose port does not see the requests.
+  await engine.sleeper(
+    'split',
+    withPolicy('first', { egress: 'none', observe: 'true' }),
+    ...proxyDns,
+  )
+  await engine.mustDocker('network', 'connect', 'second', 'split')
+  const address = await engine.address('split', 'second')
+  for (const [client, ingress] of Object.entries({ closed: 'none', open: 'any' })) {
+    await engine.sleeper(client, withPolicy('third', { ingress }))
+    t.like(await engine.exec(client, 'ping', '-c', '1', '-W', '2', address), { code: 0 })
+    t.regex(
+      await midonet('flows', '--dropped', '--from', client),
+      /replies are dropped: they match no tracked connection and no entry in the server's egress list/,
+    )
+    t.regex(
+      await summary(client, address),
+      /\nWithout observe mode, the replies would be dropped\./,
+    )
+  }
+})
