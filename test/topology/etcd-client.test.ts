@@ -1,10 +1,10 @@
-/** The timeouts of the etcd client, against a server that is slow to start the TLS handshake. */
+/** The timeouts of the etcd client, against servers with a slow TLS handshake or a slow disk. */
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
-import { createSecureServer } from 'node:http2'
+import { createServer as createPlainServer, createSecureServer } from 'node:http2'
 import { type AddressInfo, createServer } from 'node:net'
 import { join } from 'node:path'
-import test from 'ava'
+import test, { type ExecutionContext } from 'ava'
 import { newKey, publicKeyOf } from '../../cluster/credentials.ts'
 import { createAuthority, issue } from '../../cluster/x509.ts'
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
@@ -38,3 +38,37 @@ test('a slow handshake succeeds at a later call, or at once with the long timeou
   while (codes.length < 3) await client.txn([], []).catch(({ code }) => codes.push(code))
   t.deepEqual([codes[0], codes[2]], ['UNREACHABLE', 'PERMISSION_DENIED'])
 })
+
+/** Connects to an etcd whose writes take 1.5 s. Like the real one, it may report a timeout before the client does. */
+async function connectToSlowDisk(t: ExecutionContext, reportsTimeouts: boolean) {
+  const etcd = createPlainServer().on('stream', (stream, headers) => {
+    const timeoutMs = Number(/^(\d+)m$/.exec(String(headers['grpc-timeout']))?.[1])
+    const isDone = headers[':path'] === '/etcdserverpb.KV/Range' || timeoutMs >= 1_500
+    const timedOut = { 'grpc-status': 14, 'grpc-message': 'etcdserver: request timed out' }
+    stream.on('error', () => {}).resume()
+    stream.respond({ 'content-type': 'application/grpc' }, { waitForTrailers: true })
+    stream.on('wantTrailers', () => stream.sendTrailers(isDone ? { 'grpc-status': 0 } : timedOut))
+    // These are the five bytes that frame an empty message.
+    if (isDone) stream.end(Buffer.alloc(5))
+    else if (reportsTimeouts) setTimeout(() => stream.end(), timeoutMs - 100)
+  })
+  await once(etcd.unref().listen(0, '127.0.0.1'), 'listening')
+  const endpoints = [`127.0.0.1:${(etcd.address() as AddressInfo).port}`]
+  const client = new EtcdClient({ endpoints })
+  t.teardown(() => client.close())
+  return client
+}
+
+const writes = {
+  transaction: (client: EtcdClient) => client.txn([], [{ put: 'key', value: '' }]),
+  lease: (client: EtcdClient) => client.grantLease(1n, 10),
+}
+
+for (const [name, write] of Object.entries(writes))
+  for (const reporter of ['the client', 'etcd'])
+    test(`a ${name} gets more time after ${reporter} has timed out, although reads are fast`, async (t) => {
+      const client = await connectToSlowDisk(t, reporter === 'etcd')
+      await t.throwsAsync(write(client), { code: 'UNREACHABLE' })
+      for (let count = 0; count < 3; count++) await client.range({ key: 'key' })
+      await t.notThrowsAsync(write(client))
+    })

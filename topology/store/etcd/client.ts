@@ -68,6 +68,8 @@ const limits = {
   sizeMsMax: 1_500,
   /** While every endpoint connects or responds too late, an attempt gets up to this many times as long. */
   slownessMax: 4,
+  /** An attempt that takes longer is slow. Its error is no guide, because etcd may report a timeout first. */
+  fastMs: 300,
   /** The minimum interval between two checks for changed TLS files. */
   reloadMs: 1_000,
   /** No attempt of a call begins after this time. */
@@ -79,7 +81,7 @@ const limits = {
   reconnectMsMax: 250,
 } as const
 
-const notConnected = 'cannot connect'
+const rangePath = '/etcdserverpb.KV/Range'
 
 const channelOptions = {
   'grpc.max_receive_message_length': -1,
@@ -128,7 +130,8 @@ export class EtcdClient {
   #reloadedAt = performance.now()
   /** The last failure of each endpoint that has not responded since. */
   readonly #reasons = new Map<string, string>()
-  #slowness = 1
+  /** The factors of the timeouts. Only writes wait for the disk, so a fast read says nothing about them. */
+  readonly #slowness = { read: 1, write: 1 }
   #endpoints: readonly string[]
   #clients: Client[]
   /** The pending unary calls. */
@@ -177,7 +180,7 @@ export class EtcdClient {
   }
 
   async range(query: RangeQuery): Promise<RangeResponse> {
-    return decodeRange(await this.#call('/etcdserverpb.KV/Range', encodeRange(query)))
+    return decodeRange(await this.#call(rangePath, encodeRange(query)))
   }
 
   /** Runs a transaction. It may have been applied even if the call fails. */
@@ -266,21 +269,27 @@ export class EtcdClient {
   async #call(path: string, request: Buffer): Promise<Buffer> {
     const deadline = performance.now() + limits.callMs
     const { connectMs, responseMs } = timeouts[this.#access.timeouts ?? 'short']
-    const slowness = this.#slowness
+    const kind = path === rangePath ? 'read' : 'write'
+    const slowness = this.#slowness[kind]
     const sizeMs = Math.min(Math.floor(request.length / limits.bytesPerMs), limits.sizeMsMax)
     let last: StoreError | undefined
     let authFailures = 0
+    let began = performance.now()
+    const isSlow = () => performance.now() - began > limits.fastMs
     for (let attempt = 0; performance.now() < deadline; attempt++) {
       if (attempt >= 2 * this.#clients.length || this.#isClosed) break
       const factor = 2 ** Math.floor(attempt / this.#clients.length)
       let token: string | undefined
+      began = performance.now()
       try {
         const slowConnectMs = Math.min(connectMs * factor * slowness, deadline - performance.now())
         await this.#connected(Math.max(slowConnectMs, connectMs * factor))
         const metadata = await this.#metadata()
         token = this.#token
         const ms = responseMs * factor * slowness + sizeMs
-        return await this.#unary(path, request, metadata, ms)
+        const response = await this.#unary(path, request, metadata, ms)
+        if (!isSlow()) this.#slowness[kind] = 1
+        return response
       } catch (error) {
         if (!(error instanceof StoreError)) throw error
         last = error
@@ -296,9 +305,8 @@ export class EtcdClient {
     }
     if (last !== undefined && last.code !== 'UNREACHABLE') throw last
     const reasons = this.#endpoints.flatMap((endpoint) => this.#reasons.get(endpoint) ?? [])
-    // A host that always needs longer for the TLS handshake would otherwise never connect.
-    if ([tooSlow, notConnected].some((text) => last?.message.includes(text)))
-      this.#slowness = Math.min(2 * slowness, limits.slownessMax)
+    // With a TLS handshake or a disk that always needs longer, no call would otherwise succeed.
+    if (isSlow()) this.#slowness[kind] = Math.min(2 * slowness, limits.slownessMax)
     throw reasons.length > 0
       ? unreachable(reasons.join('; '))
       : (last ?? unreachable('no endpoint responded'))
@@ -307,7 +315,6 @@ export class EtcdClient {
   #unary(path: string, request: Buffer, metadata: Metadata, ms: number): Promise<Buffer> {
     const client = this.#client
     const where = this.#endpoint
-    const began = performance.now()
     return new Promise((resolve, reject) => {
       const call = client.makeUnaryRequest(
         path,
@@ -321,7 +328,6 @@ export class EtcdClient {
           if (error?.code === status.DEADLINE_EXCEEDED) this.#reconnect(client)
           if (error !== null) return reject(this.#storeError(where, error))
           this.#reasons.delete(where)
-          if (performance.now() - began < timeouts.short.responseMs / 2) this.#slowness = 1
           resolve(response ?? Buffer.alloc(0))
         },
       )
@@ -401,7 +407,7 @@ export class EtcdClient {
       })
       if (!isLate) continue
       this.#reconnect(client)
-      throw this.#noted(where, unreachable(`${where}: ${notConnected}`))
+      throw this.#noted(where, unreachable(`${where}: cannot connect`))
     }
   }
 
@@ -430,7 +436,7 @@ export class EtcdClient {
 
   #storeError(where: string, { code, details }: ServiceError): StoreError {
     log('%s: %s %s', where, status[code], details)
-    const reason = code === status.DEADLINE_EXCEEDED ? tooSlow : details
+    const reason = code === status.DEADLINE_EXCEEDED ? 'no response in time' : details
     const error = etcdError(where, status[code] ?? 'REFUSED', reason)
     // This client cancels calls itself, for example after a lease has been renewed.
     return code === status.CANCELLED ? error : this.#noted(where, error)
@@ -441,8 +447,6 @@ export class EtcdClient {
     return error
   }
 }
-
-const tooSlow = 'no response in time'
 
 function identity(bytes: Buffer): Buffer {
   return bytes
