@@ -66,6 +66,8 @@ export interface Container {
   readonly image: string
   /** The Unix time of its creation in milliseconds, or NaN. */
   readonly createdMs: number
+  /** The Unix time of its last start in milliseconds. Absent if Docker has only listed the container. */
+  readonly startedMs?: number
   /** MidoNet's labels, and those that look like them. Read them with `labelsOf`. */
   readonly labels: Options
   /** The label with which `midonet run` names a job. */
@@ -110,6 +112,7 @@ const descriptionSchema = z.object({
   Name: z.string(),
   Image: text,
   Created: text,
+  State: z.object({ StartedAt: text }).nullish(),
   Config: z
     .object({
       Labels: options,
@@ -128,7 +131,7 @@ const stateSchema = z.object({ State: z.object({ Running: z.literal(false) }) })
 /** Parses Docker's description of a container. @throws DriverError code `INVALID_REQUEST` if it is invalid */
 export function readContainer(id: string, description: unknown): Container {
   const parsed = readRequest('container', descriptionSchema, description)
-  const { Image, Created, Config, HostConfig, NetworkSettings } = parsed
+  const { Image, Created, State, Config, HostConfig, NetworkSettings } = parsed
   const name = parsed.Name.replace(/^\//, '')
   const labels = Config?.Labels ?? {}
   const networks = Object.entries(NetworkSettings?.Networks ?? {}).map(([network, settings]) => {
@@ -150,6 +153,7 @@ export function readContainer(id: string, description: unknown): Container {
     name,
     image: Image ?? '',
     createdMs: Date.parse(Created ?? ''),
+    ...(State?.StartedAt && { startedMs: Date.parse(State.StartedAt) }),
     ...readLabels(name, labels),
     config: HostConfig ? hostConfigOf(HostConfig, Config?.ExposedPorts ?? {}) : undefined,
     networks,

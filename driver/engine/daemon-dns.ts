@@ -14,6 +14,8 @@ export interface DaemonDns {
   readonly isInForce: boolean
   /** Identifies one run of dockerd. Absent while it does not run. */
   readonly instance?: string
+  /** The Unix time at which that run has started, in milliseconds. */
+  readonly startedMs?: number
   /** Set if the settings are unknown. */
   readonly failure?: { readonly file: string; readonly reason: string }
 }
@@ -35,9 +37,10 @@ export function readDaemonDns(dockerSocket: string, proc = '/proc'): DaemonDns {
         .flat()
         .flatMap((value) => (typeof value === 'string' ? value.split(',') : []))
     const changedMs = (path: string) => statSync(path, { throwIfNoEntry: false })?.mtimeMs ?? 0
-    const isInForce = settings.dns === undefined || changedMs(file) <= changedMs(pidFile)
-    const instance = isRunning && { instance: `${pid} ${changedMs(pidFile)}` }
-    return { servers: listOf('dns'), search: listOf('dns-search'), isInForce, ...instance }
+    const startedMs = changedMs(pidFile)
+    const isInForce = settings.dns === undefined || changedMs(file) <= startedMs
+    const run = isRunning && { instance: `${pid} ${startedMs}`, startedMs }
+    return { servers: listOf('dns'), search: listOf('dns-search'), isInForce, ...run }
   } catch (error) {
     const failure = { file, reason: errorMessage(error) }
     return { servers: [], search: [], isInForce: false, failure }

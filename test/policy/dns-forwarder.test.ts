@@ -99,22 +99,26 @@ test('no damaged query makes the forwarder throw', async (t) => {
   await t.notThrowsAsync(fc.assert(property))
 })
 
-test('the forwarder is needed until dockerd and its containers have lost the setting', (t) => {
+test('the forwarder is needed until dockerd and its containers have lost the setting', async (t) => {
   const file = join(directoryOf(t), 'dns-forwarder')
-  const daemon = (instance: string | undefined, ...servers: string[]) => ({
+  const daemon = (startedMs: number | undefined, ...servers: string[]) => ({
     servers,
     search: [],
     isInForce: true,
-    ...(instance !== undefined && { instance }),
+    ...(startedMs !== undefined && { instance: `run at ${startedMs}`, startedMs }),
   })
-  t.false(new ForwarderDemand(scopeOf(t), file).isNeeded(daemon('1', '10.0.0.2'), ['a']))
-  t.true(new ForwarderDemand(scopeOf(t), file).isNeeded(daemon('1', '169.254.0.53'), []))
-  const next = new ForwarderDemand(scopeOf(t), file)
-  t.true(next.isNeeded(daemon('1'), []))
-  t.true(next.isNeeded(daemon('1'), ['a']))
-  t.true(next.isNeeded(daemon(undefined), undefined))
-  t.true(next.isNeeded(daemon('2'), ['a', 'b']))
-  t.false(next.isNeeded(daemon('2'), ['b']))
+  const startedAt =
+    (...times: number[]) =>
+    async (ms: number) =>
+      times.some((time) => time < ms)
+  const demand = () => new ForwarderDemand(scopeOf(t), file)
+  t.false(await demand().isNeeded(daemon(10, '10.0.0.2'), startedAt(5)))
+  t.true(await demand().isNeeded(daemon(10, '169.254.0.53'), startedAt()))
+  const next = demand()
+  t.true(await next.isNeeded(daemon(10), startedAt()))
+  t.true(await next.isNeeded(daemon(undefined), startedAt()))
+  t.true(await next.isNeeded(daemon(20), startedAt(15, 25)))
+  t.false(await next.isNeeded(daemon(20), startedAt(25)))
   t.false(existsSync(file))
 })
 

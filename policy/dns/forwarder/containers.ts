@@ -1,6 +1,6 @@
-/** The checks of `midonet status` that find containers whose DNS server is the forwarder, but does not respond. */
+/** The containers whose DNS server is the forwarder: whether there may be any, and which of them cannot reach it. */
 import type { Core } from '../../../core/core.ts'
-import type { DockerContainer } from '../../../driver/engine/docker.ts'
+import { type DockerContainer, DockerError } from '../../../driver/engine/docker.ts'
 import { limits as mirrorLimits } from '../../../driver/engine/mirror.ts'
 import type { Problem } from '../../../problems/index.ts'
 import { orAfter } from '../../../runtime/wait.ts'
@@ -67,6 +67,25 @@ export async function hasInherited(core: Dependencies): Promise<boolean> {
   // A container in the namespace of another has no endpoint, and has the servers of that container.
   const owners = users.filter(({ endpoints }) => endpoints.length > 0)
   return (await withDefaultServers(core, owners)).length > 0
+}
+
+/** Returns false only if Docker confirms that all running containers have started after a Unix time in milliseconds. */
+export async function mayHaveStartedBefore(core: Dependencies, ms: number): Promise<boolean> {
+  const { docker } = core
+  const { inspections, records } = core.containers
+  const hasOlder = async (containers: readonly DockerContainer[] | undefined) => {
+    if (containers === undefined) return true
+    const owners = containers.filter(({ endpoints }) => endpoints.length > 0)
+    await inspections.update(owners)
+    return !owners.every(({ id }) => (records.get(id)?.startedMs ?? 0) > ms)
+  }
+  if (docker.mayBeStarting || (await hasOlder(docker.containers))) return true
+  // The last listing may be that of an earlier dockerd. The mirror reports a Docker that does not respond.
+  const fresh = docker.client.containers().catch((error) => {
+    if (error instanceof DockerError) return undefined
+    throw error
+  })
+  return hasOlder(await orAfter(mirrorLimits.commandMs, fresh, undefined))
 }
 
 async function withDefaultServers(

@@ -20,8 +20,6 @@ export function forwarderFileOf({ runDir }: Pick<Settings, 'runDir'>): string {
 /** Follows the settings of dockerd. */
 export class ForwarderDemand {
   readonly #file: StateFile
-  /** The endpoints of the containers that may have the setting. Each start of a container has new ones. */
-  #users: ReadonlySet<string> | undefined
   /** The last run of dockerd with the setting, or undefined if the forwarder is not needed. */
   #instance: string | undefined
   /** The servers with which that run has started. Empty if its file was edited before an agent read it. */
@@ -55,19 +53,15 @@ export class ForwarderDemand {
     return this.#inForce === servers.join()
   }
 
-  /** `endpoints` are those of the running containers, or undefined while Docker has not listed them. */
-  isNeeded(daemon: DaemonDns, endpoints: readonly string[] | undefined): boolean {
-    const { instance } = daemon
+  /** `hasOlder` returns whether a running container may have started before a Unix time in milliseconds. */
+  async isNeeded(daemon: DaemonDns, hasOlder: (ms: number) => Promise<boolean>): Promise<boolean> {
+    const { instance, startedMs } = daemon
     this.follow(daemon)
     // A file that cannot be read may name a run whose containers still need the forwarder.
     if (this.#instance === undefined) return !this.#file.isLoaded
-    if (endpoints === undefined) return true
-    const mayHaveSetting = instance === undefined || instance === this.#instance
-    const before = mayHaveSetting ? undefined : this.#users
-    this.#users = new Set(endpoints.filter((endpoint) => before?.has(endpoint) ?? true))
-    if (mayHaveSetting || this.#users.size > 0) return true
+    if (startedMs === undefined || instance === this.#instance) return true
+    if (await hasOlder(startedMs)) return true
     this.#instance = undefined
-    this.#users = undefined
     this.#file.saveNow()
     return false
   }

@@ -18,7 +18,7 @@ import { Scope } from '../../../runtime/scope.ts'
 import { onEvent, onLinks } from '../../../runtime/trigger.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import type { DnsFeature } from '../feature.ts'
-import { findUnreachable, hasInherited } from './containers.ts'
+import { findUnreachable, hasInherited, mayHaveStartedBefore } from './containers.ts'
 import { ForwarderDemand, forwarderFileOf } from './demand.ts'
 import { type ForwarderCore, openForwarder } from './forwarder.ts'
 import { findObstacle } from './link.ts'
@@ -114,19 +114,17 @@ class Control {
     return event.kind === 'lost' || (event.interface ?? dnsForwarderLink) === dnsForwarderLink
   }
 
-  #isWanted(): boolean {
-    const { settings, docker, engineDns } = this.#core
+  async #isWanted(): Promise<boolean> {
+    const { settings, engineDns } = this.#core
     if (settings.managedSocket === undefined) this.#daemon = engineDns.daemon()
     if (settings.dnsForwarder === 'off') return false
     this.#daemon = { ...this.#daemon, isInForce: this.#demand.follow(this.#daemon) }
     if (settings.dnsForwarder === 'on') return true
-    const containers = docker.mayBeStarting ? undefined : docker.containers
-    const endpoints = containers?.flatMap((container) => container.endpoints.map(({ id }) => id))
-    return this.#demand.isNeeded(this.#daemon, endpoints)
+    return this.#demand.isNeeded(this.#daemon, (ms) => mayHaveStartedBefore(this.#core, ms))
   }
 
   async #reconcile(): Promise<void> {
-    const isWanted = this.#isWanted()
+    const isWanted = await this.#isWanted()
     const needsRules = isWanted !== this.#servers.hasForwarder || this.#hasNewNetwork
     this.#servers.hasForwarder = isWanted
     this.#hasNewNetwork = false

@@ -73,16 +73,43 @@ test.serial('the forwarder comes with the setting, and goes after its last user'
   // dockerd still has the setting.
   await engine.midonet('status')
   await engine.sleeper('old', 'bridge')
-  t.true(await resolves(engine, 'old'))
+  t.true(await resolves(engine, 'old'), 'before the restart of Docker')
   await restartDocker(engine)
   await eventually(t, () => problemCodes(engine), [])
   await engine.sleeper('new', 'bridge')
-  t.true(await resolves(engine, 'old'))
+  t.true(await resolves(engine, 'old'), 'after the restart of Docker')
   t.not((await job()).code, 0)
   await engine.mustDocker('rm', '-f', 'old')
   await eventually(t, () => traces(engine), [])
   t.deepEqual(await problemCodes(engine), [])
 })
+
+test.serial(
+  'the forwarder stays for a container that starts just before Docker stops',
+  async (t) => {
+    const live = { 'live-restore': true }
+    const { engine } = await start(t, { ...live, ...withProxy })
+    await eventually(t, () => problemCodes(engine), [])
+    await writeSettings(engine, live)
+    // A busy agent lists the containers up to a second late.
+    await engine.signalAgent('STOP')
+    await engine.sleeper('old', 'bridge')
+    await engine.stopDocker()
+    await engine.signalAgent('CONT')
+    await engine.startDocker(daemonFlags)
+    await engine.sleeper('new', 'bridge')
+    await eventually(t, () => problemCodes(engine), [])
+    await engine.midonet('status')
+    t.true(await resolves(engine, 'old'))
+    // The next agent has not seen which container has started when.
+    await engine.stopAgent()
+    await engine.startAgent()
+    await engine.midonet('status')
+    t.true(await resolves(engine, 'old'), 'after a restart of the agent')
+    await engine.mustDocker('rm', '-f', 'old')
+    await eventually(t, () => traces(engine), [])
+  },
+)
 
 test.serial('containers resolve after restarts of Docker, the agent and the host', async (t) => {
   const { engine, upstream } = await start(t, {})
