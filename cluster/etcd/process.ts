@@ -2,7 +2,7 @@
  * The etcd process of this host. It runs in its own session and outlives the agent, so that a restart of the agent
  * costs no vote. Each seat in a cluster has its own data directory, and the previous one is kept as `etcd.replaced`.
  */
-import { spawn } from 'node:child_process'
+import { type ChildProcess, spawn } from 'node:child_process'
 import * as fs from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { z } from 'zod'
@@ -82,6 +82,8 @@ export class EtcdProcess {
   readonly #logFile: string
   /** The size of the log at the last start. */
   #logStart = 0
+  /** The last process that this agent has started. */
+  #child: ChildProcess | undefined
 
   constructor(files: ClusterFiles, runDir: string) {
     this.#files = files
@@ -176,6 +178,7 @@ export class EtcdProcess {
         stdio: ['ignore', log, log, ...folders],
       })
       child.on('error', () => {}).unref()
+      this.#child = child
       const { pid } = child
       if (pid === undefined)
         refuse(
@@ -224,9 +227,18 @@ export class EtcdProcess {
 
   #find() {
     const pid = Number(readText(this.#pidFile))
-    const words = readText(`/proc/${pid}/cmdline`).split('\0')
+    const words = this.#commandOf(pid)
     const isEtcd = words.some((word) => word.startsWith(`--data-dir=${this.#files.folder}/`))
     return isEtcd ? { pid, words } : undefined
+  }
+
+  /** The kernel shows no command line while it loads a program, which may continue after `spawn` has returned. */
+  #commandOf(pid: number): readonly string[] {
+    const text = readText(`/proc/${pid}/cmdline`)
+    const child = this.#child
+    // The pid cannot name another process before the child has been reaped.
+    const isChild = child?.pid === pid && (child.exitCode ?? child.signalCode) === null
+    return text === '' && isChild && hasThreads(pid) ? child.spawnargs : text.split('\0')
   }
 
   /** Returns undefined for a process that version 0.1.0 has started. */

@@ -114,6 +114,12 @@ export function installSlowDisk(host: Engine, delayMs: number): void {
   installScript(host, `exec strace -Dfqq --seccomp-bpf -o /dev/null ${delay} /usr/bin/etcd "$@"`)
 }
 
+/** Installs an etcd whose start spends much time in execve, during which a process has no command line. */
+export function installSlowStart(host: Engine): void {
+  const repeat = 'export COUNT=$((COUNT + 1)); [ $COUNT -lt 3000 ] && exec "$0" "$@"'
+  installScript(host, `[ "$1" = --version ] || { ${repeat}; }\nexec /usr/bin/etcd "$@"`)
+}
+
 function installScript(host: Engine, script: string): void {
   const path = outer(host, `${programDir}/etcd`)
   fs.writeFileSync(`${path}.new`, `#!/bin/sh\n${script}\n`, { mode: 0o755 })

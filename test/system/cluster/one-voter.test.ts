@@ -12,6 +12,7 @@ import {
   dataOf,
   etcdPid,
   installSlowDisk,
+  installSlowStart,
   startSingleHosts,
   startVoters,
   stateDir,
@@ -26,6 +27,13 @@ test.serial('a host with a slow disk creates a cluster and a token', async (t) =
   installSlowDisk(founder, 1_500)
   await form([founder])
   t.regex(await must(founder, 'cluster', 'token', '-q'), /^mn1_/)
+})
+
+test.serial('an etcd that the kernel is still loading counts as running', async (t) => {
+  const founder = (await startSingleHosts(t, 1))(1)
+  installSlowStart(founder)
+  await form([founder])
+  await eventually(t, () => problemsOf(founder), {})
 })
 
 test.serial('etcd can use its data, and nothing else of the state directory', async (t) => {
