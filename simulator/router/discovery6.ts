@@ -2,7 +2,7 @@
  * Neighbor discovery at a router port (RFC 4861). The port replies to neighbor and router solicitations, and
  * learns neighbors.
  *
- * The target address is not in the flow key, so the agent handles each message.
+ * The target address is not in the flow key, so the agent handles each message for which it has prepared no flow.
  */
 
 import { type Words6, wordsOf6 } from '../../packet/address6.ts'
@@ -68,7 +68,7 @@ function replyToSolicitation(
   if (!hasAddress6(ingress, wanted) && !isVip) return sim.drop('nd-other-target')
   const sender = wordsOf6(src)
   // The unspecified source address indicates duplicate address detection.
-  if (src !== 0n && !sharesLink6(ingress, sender) && !isRouters(ingress, sender))
+  if (src !== 0n && !sharesLink6(ingress, sender) && !isRouters(sim, ingress, sender))
     return sim.drop('nd-solicitation-off-link')
   if (src !== 0n && linkMac !== undefined && sharesLink6(ingress, sender))
     note(sim, ingress, sender, linkMac)
@@ -77,9 +77,10 @@ function replyToSolicitation(
 }
 
 /** Returns whether the router has an address. A host that shares a gateway address solicits from it on the uplink. */
-function isRouters({ router }: VirtualRouterPort, address: Words6): boolean {
-  for (const port of router.ports) if (hasAddress6(port, address)) return true
-  return false
+function isRouters(sim: Simulation, { router }: VirtualRouterPort, address: Words6): boolean {
+  const owner = [...router.ports].find((port) => hasAddress6(port, address))
+  if (owner !== undefined) sim.tag(owner.tag)
+  return owner !== undefined
 }
 
 /** Handles an advertisement (RFC 4861 section 7.2.5), as far as MAC addresses and reachability are concerned. */

@@ -3,6 +3,7 @@ import test from 'ava'
 import { limits } from '../../forwarder/prepare/preparer.ts'
 import { formatIp, formatMac } from '../../packet/address.ts'
 import { tcpSyn } from '../../packet/tcp.ts'
+import { formatFlow } from '../../packet/text.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
 import { ip, tcp } from '../isolation/frames.ts'
@@ -101,6 +102,43 @@ test('a flow that forwards does not expire', (t) => {
   t.false(isInKernel(world, 1, 2))
   world.wait(3_600_000, 1_000)
   t.true(isInKernel(world, 1, 2))
+})
+
+test('the uplink stops answering solicitations from a gateway address that the router has lost', (t) => {
+  const world = new World({ guard: true })
+  const station = { mac: macOf(2), addresses: [], addresses6: ['fd00::2'] }
+  const onRouter = {
+    kind: 'router',
+    router: 'r',
+    adminUp: true,
+    addresses: [] as string[],
+  } as const
+  const gateway = (cidr: string) =>
+    put('port', { ...onRouter, id: 'r-b', peer: 'b-r', mac: macOf(1), addresses6: [cidr] })
+  const neighbors6 = [{ address: 'fd6d::1', mac: macOf(9) }]
+  const addresses = { addresses: ['10.9.0.2/30'], addresses6: ['fd6d::2/64'] }
+  const route = { router: 'r', action: 'port', port: 'up', weight: 1 } as const
+  world.put(
+    put('host', { id: host, name: host }),
+    put('router', { id: 'r', adminUp: true }),
+    put('bridge', { id: 'b', adminUp: true }),
+    put('port', { id: 'b-r', kind: 'bridge', bridge: 'b', adminUp: true, peer: 'r-b' }),
+    gateway('fd00::1/64'),
+    put('port', { ...onRouter, id: 'up', mac: macOf(8), ...addresses, neighbors6 }),
+    put('route', { ...route, id: 'out', src: '0.0.0.0/0', dst: '0.0.0.0/0', gateway: '10.9.0.1' }),
+    put('route', { ...route, id: 'out6', src: '::/0', dst: '::/0', gateway: 'fd6d::1' }),
+    put('port', { id: 'p2', kind: 'bridge', bridge: 'b', adminUp: true, stations: [station] }),
+    put('binding', { id: 'p2', host, interface: 'if2' }),
+    put('binding', { id: 'up', host, interface: 'up' }),
+  )
+  const answersTo = (source: string) => {
+    prepare(world)
+    const flows = [...world.datapath.flows()].map((flow) => formatFlow(flow, flow.actions ?? []))
+    return flows.some((text) => text.includes(`ipv6(src=${source},`) && text.includes('advertise('))
+  }
+  t.true(answersTo('fd00::1'))
+  world.put(gateway('fd00::9/64'))
+  t.deepEqual(['fd00::1', 'fd00::9'].map(answersTo), [false, true])
 })
 
 test('a new agent keeps the prepared flows that are still correct', (t) => {
