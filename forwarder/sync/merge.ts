@@ -70,7 +70,7 @@ export function mergeEntry(
   // The table is full.
   if (remote.place < 0) return ignored
   if (remote.resetMs !== undefined) remote.resetMs = seenMs
-  share(remote, record, sender)
+  share(remote, record, sender, seenMs)
   return { kind: 'taken', entry: remote }
 }
 
@@ -87,7 +87,7 @@ function mergeSame(
     setFlags(entry, joinFlags(record.flags, flagsOf(entry)), seenMs)
   entry.version = Math.max(entry.version, record.version)
   entry.lastSeenMs = Math.max(entry.lastSeenMs, seenMs)
-  share(entry, record, sender)
+  share(entry, record, sender, seenMs)
   if (isClosing(entry) !== wasClosing) tags.push(...closingTags(entry))
   return { kind: 'taken', entry }
 }
@@ -97,14 +97,17 @@ function isLate({ share }: StateEntry, { from, epoch, number }: Sender): boolean
 }
 
 /** Records that the sender has this version of the entry. */
-function share(entry: StateEntry, record: EntryRecord, { from, epoch, number }: Sender): void {
+function share(entry: StateEntry, record: EntryRecord, sender: Sender, seenMs: number): void {
+  const { from, epoch, number } = sender
   const { share: before } = entry
   const hosts = before?.hosts ?? []
   const isNewest = record.version >= (before?.version ?? 0)
+  // The record shows only what its sender knows. The other holders still need their renewal.
+  const hasOthers = before !== undefined && hosts.some((host) => host !== from)
   entry.share = {
     hosts: hosts.includes(from) ? hosts : [...hosts, from],
     version: isNewest ? record.version : (before?.version ?? 0),
-    seenMs: entry.lastSeenMs,
+    seenMs: hasOthers ? before.seenMs : seenMs,
     from,
     epoch,
     number,

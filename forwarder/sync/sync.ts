@@ -316,7 +316,8 @@ export class StateSync {
     const record = this.#recordOf(entry)
     if (record === undefined) return false
     for (const host of hosts) this.#add(host, record)
-    if (entry.share !== undefined) {
+    // A record for some of the holders does not postpone the renewal of the others.
+    if (entry.share?.hosts.length === hosts.length) {
       entry.share.version = entry.version
       entry.share.seenMs = entry.lastSeenMs
     }

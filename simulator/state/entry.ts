@@ -54,7 +54,7 @@ export function zoneOf(zone: number, isIpv6: boolean): number {
 export interface Share {
   /** The other hosts that have the entry. */
   hosts: readonly string[]
-  /** The version and the last-use time that were most recently sent. */
+  /** The version that was most recently sent, and the last-use time that all those hosts know. */
   version: number
   seenMs: number
   /** The host and message that last updated the entry. Earlier messages of that host are outdated. */

@@ -1,6 +1,8 @@
 /** Flow state replication for connections whose replies return through a different host. */
+
 import test, { type ExecutionContext } from 'ava'
 import { limits as channelLimits } from '../../forwarder/sync/channel.ts'
+import { idleMs } from '../../packet/connection-life.ts'
 import type { Port, Route } from '../../topology/model.ts'
 import type { Cluster } from './cluster.ts'
 import {
@@ -153,6 +155,38 @@ test('a connection that is active on one host does not expire on the others', (t
   world.run(900_000, 250)
   for (const { forwarder } of world.hosts) t.is(forwarder.status().connections, 0)
 })
+
+/** Each step is the host of the client's port, and the idle time after one segment from there. */
+const journeys = {
+  'the first host, after a segment has reached only the gateway': [
+    ['h1', 35_000],
+    ['h3', 35_000],
+    ['h3', 0],
+  ],
+  'the gateway, after the client has returned with a newer copy': [
+    ['h1', 0],
+    ['h3', 35_000],
+    ['h3', 35_000],
+    ['h1', 0],
+  ],
+} as const
+
+for (const [holder, steps] of Object.entries(journeys))
+  test(`a connection of a moved client does not expire early on ${holder}`, (t) => {
+    const world = cluster(snatRules(1024, 65_535))
+    open(t, world)
+    for (const [host, restMs] of steps) {
+      world.bind('in1', host)
+      world.run(500)
+      world.exchange('in1', there(4000, ack))
+      world.run(restMs, 250)
+    }
+    const counts = () => world.hosts.map(({ forwarder }) => forwarder.status().connections)
+    world.run(idleMs.tcpNew - 5_000, 250)
+    t.deepEqual(counts(), [1, 1, 1])
+    world.run(idleMs.tcpNew, 250)
+    t.deepEqual(counts(), [0, 0, 0])
+  })
 
 test('a restarted agent requests its state from the other hosts', (t) => {
   const world = cluster(snatRules(1024, 65_535))
