@@ -1,6 +1,6 @@
 /**
  * Bulk transfers of flow state. A starting agent fetches the shared state from all hosts. When a port moves,
- * its new host fetches its state from the previous host. A host that was unresponsive gets a full transfer
+ * its new host fetches its state from the previous hosts. A host that was unresponsive gets a full transfer
  * when it responds again.
  */
 

@@ -7,13 +7,20 @@ import { placeOf } from '../../simulator/device/remote.ts'
 import { readKey } from '../../simulator/device/tunnel-key.ts'
 import type { Change } from '../../topology/store/store.ts'
 
+/** The hosts from which the next host of a port fetches its connections. */
+interface Former {
+  /** The latest comes first. */
+  readonly hosts: readonly string[]
+  /** The time at which the port has reached its current host. */
+  arrivedMs?: number
+}
+
 /** Tracks bindings and port groups to select replication targets. */
 export class StatePeers {
   readonly #own: string
   /** The host of each bound port. */
   readonly #places = new Map<string, string>()
-  /** The last host of each unbound port. */
-  readonly #former = new Map<string, string>()
+  readonly #former = new Map<string, Former>()
   /** The ports by tunnel key. */
   readonly #keys = new Map<number, string>()
   readonly #stateful = new Set<string>()
@@ -35,20 +42,19 @@ export class StatePeers {
     return readKey(key, (own) => this.#keys.get(own))?.port
   }
 
-  /** Applies a batch. Returns the ports that moved to this host, each with its previous host. */
-  apply(changes: readonly Change[]): readonly (readonly [port: string, from: string])[] {
+  /** Applies a batch. Returns the ports that moved to this host, once for each host to fetch from. */
+  apply(
+    changes: readonly Change[],
+    nowMs: number,
+  ): readonly (readonly [port: string, from: string])[] {
     const moved: [string, string][] = []
     for (const change of changes) {
       const { id } = change
       if (change.kind === 'binding' || change.kind === 'vtepPort') {
-        const before = this.#places.get(id) ?? this.#former.get(id)
-        const now = placeOf(change.value)?.host
-        this.#former.delete(id)
         this.#keys.delete(change.before?.tunnelKey ?? 0)
         if (change.value?.tunnelKey !== undefined) this.#keys.set(change.value.tunnelKey, id)
-        if (before !== undefined && before !== now && now === this.#own) moved.push([id, before])
-        if (now !== undefined) this.#places.set(id, now)
-        else if (this.#places.delete(id) && before !== undefined) this.#remember(id, before)
+        for (const from of this.#place(id, placeOf(change.value)?.host, nowMs))
+          moved.push([id, from])
       } else if (change.kind === 'port') this.#join(id, change.value?.portGroups ?? none)
       else if (change.kind === 'portGroup') {
         if (change.value?.stateful === true) this.#stateful.add(id)
@@ -87,9 +93,26 @@ export class StatePeers {
     )
   }
 
-  /** Remembers a port's last host, from which its next host fetches the connections. */
-  #remember(port: string, host: string): void {
-    this.#former.set(port, host)
+  /** Records the host of a port. Returns the hosts to fetch from if the port has moved here. */
+  #place(port: string, host: string | undefined, nowMs: number): readonly string[] {
+    const before = this.#places.get(port)
+    if (before === host) return none
+    if (before !== undefined) this.#leave(port, before, nowMs)
+    if (host === undefined) return none
+    this.#places.set(port, host)
+    const former = this.#former.get(port)
+    if (former === undefined) return none
+    former.arrivedMs = nowMs
+    return host === this.#own ? former.hosts.filter((other) => other !== host) : none
+  }
+
+  /** After a brief stay, a host may still lack the connections. After a long one, earlier copies may be outdated. */
+  #leave(port: string, host: string, nowMs: number): void {
+    const { hosts = none, arrivedMs = Number.NEGATIVE_INFINITY } = this.#former.get(port) ?? {}
+    const earlier = nowMs - arrivedMs < briefStayMs ? hosts : none
+    this.#places.delete(port)
+    this.#former.delete(port)
+    this.#former.set(port, { hosts: [...new Set([host, ...earlier])].slice(0, formerHostsMax) })
     for (const oldest of this.#former.keys()) {
       if (this.#former.size <= formerMax) return
       this.#former.delete(oldest)
@@ -122,5 +145,8 @@ export class StatePeers {
 const none: readonly string[] = []
 /** The size of the result cache. */
 const knownMax = 16_384
-/** The number of unbound ports whose last host is remembered. */
+/** The number of ports whose earlier hosts are remembered, and of those hosts for each port. */
 const formerMax = 16_384
+const formerHostsMax = 8
+/** A transfer of flow state has ended after this time, even with retransmissions. */
+const briefStayMs = 15_000

@@ -119,7 +119,7 @@ export class StateSync {
 
   /** Applies a batch, and fetches the connections of ports that have moved to this host. */
   apply(changes: readonly Change[]): void {
-    const ports = this.#peers.apply(changes)
+    const ports = this.#peers.apply(changes, this.#dependencies.now())
     for (const [port, from] of ports) {
       if (!this.#dependencies.link.hosts.has(from)) continue
       this.#fetch.request(from, port, this.#dependencies.now())

@@ -190,6 +190,18 @@ test('a connection outlives the simultaneous restart of its two hosts, if one ha
   t.deepEqual(run(steps, 0), { arrived: 1, sent: 1 })
 })
 
+test('a local connection follows its port through a host that has not received it yet', (t) => {
+  const steps: Step[] = [
+    ...ports.map((port): Step => ({ kind: 'move', port, to: 'h1' })),
+    { kind: 'request', from: 'in4', port: 4000 },
+    { kind: 'move', port: 'in4', to: 'h2' },
+    { kind: 'move', port: 'in4', to: 'h3' },
+    { kind: 'request', from: 'in4', port: 4000 },
+  ]
+  // The delays of the network decide whether h2 has the connection in time.
+  for (let seed = 0; seed < 5; seed++) t.notThrows(() => run(steps, seed))
+})
+
 test('reverse NAT across hosts restores the original tuple, and no two connections share a tuple', (t) => {
   const all = { arrived: 0, sent: 0 }
   const property = fc.property(

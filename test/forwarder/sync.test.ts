@@ -2,8 +2,10 @@
 
 import test, { type ExecutionContext } from 'ava'
 import { limits as channelLimits } from '../../forwarder/sync/channel.ts'
+import { StatePeers } from '../../forwarder/sync/peers.ts'
 import { idleMs } from '../../packet/connection-life.ts'
 import type { Port, Route } from '../../topology/model.ts'
+import type { Change } from '../../topology/store/store.ts'
 import type { Cluster } from './cluster.ts'
 import {
   addresses,
@@ -187,6 +189,23 @@ for (const [holder, steps] of Object.entries(journeys))
     world.run(idleMs.tcpNew, 250)
     t.deepEqual(counts(), [0, 0, 0])
   })
+
+test('the new host of a port asks an earlier host only if the stays in between were brief', (t) => {
+  const peers = new StatePeers('h3')
+  const bind = (nowMs: number, host?: string) => {
+    const value = host === undefined ? undefined : { id: 'p', host, interface: 'p' }
+    const change = { kind: 'binding', id: 'p', value, before: undefined } as Change
+    return peers.apply([change], nowMs).map(([, from]) => from)
+  }
+  bind(0, 'h0')
+  bind(60_000, 'h1')
+  bind(120_000, 'h2')
+  bind(121_000)
+  t.deepEqual(bind(180_000, 'h3'), ['h2', 'h1'])
+  t.deepEqual(bind(181_000, 'h3'), [])
+  bind(240_000)
+  t.deepEqual(bind(241_000, 'h3'), [])
+})
 
 test('a restarted agent requests its state from the other hosts', (t) => {
   const world = cluster(snatRules(1024, 65_535))
