@@ -6,6 +6,7 @@ import { dirname, join, relative } from 'node:path'
 import { built, project } from '../../packaging/project.ts'
 import { withoutPackageCommands } from '../system-path.ts'
 import { quote } from '../vm/vm.ts'
+import { inCpuGroup } from './cpu-group.ts'
 import { type Command, isolated, withoutCertificates } from './isolation.ts'
 import { type Job, nameOf } from './job.ts'
 import { isUnit } from './plan.ts'
@@ -15,6 +16,8 @@ const limits = {
   /** ava ends a job in which no test finishes for this long, unless the test sets its own limit. */
   idle: '10m',
   guestS: 1_800,
+  /** A guest needs a whole processor, also beside five other jobs. */
+  guestShares: 5,
 } as const
 
 type Environment = Readonly<Record<string, string>>
@@ -22,19 +25,21 @@ type Environment = Readonly<Record<string, string>>
 /** Runs a job. Its whole output goes to the file `log`. */
 export async function execute(job: Job, env: Environment, log: string): Promise<Outcome> {
   const variables = { ...env, ...job.env, BUILD: relative(project, built) }
-  const [program, args] = commandOf(job, variables)
   mkdirSync(dirname(log), { recursive: true })
-  // A file, unlike a pipe, does not keep the job open when a test leaves a process behind.
-  const output = openSync(log, 'w')
   const own = job.isOnline ? process.env : withoutCertificates(process.env)
   const inherited: NodeJS.ProcessEnv = { ...own, ...variables }
-  const child = spawn(program, args, {
-    cwd: project,
-    env: { ...inherited, PATH: withoutPackageCommands(inherited.PATH) },
-    stdio: ['ignore', output, output],
+  const shares = job.guest === undefined ? 1 : limits.guestShares
+  const [status] = await inCpuGroup(commandOf(job, variables), shares, ([program, args]) => {
+    // A file, unlike a pipe, does not keep the job open when a test leaves a process behind.
+    const output = openSync(log, 'w')
+    const child = spawn(program, args, {
+      cwd: project,
+      env: { ...inherited, PATH: withoutPackageCommands(inherited.PATH) },
+      stdio: ['ignore', output, output],
+    })
+    closeSync(output)
+    return once(child, 'exit')
   })
-  closeSync(output)
-  const [status] = await once(child, 'exit')
   return readTap(readFileSync(log, 'utf8'), status, job.match)
 }
 
@@ -59,8 +64,7 @@ function commandOf(job: Job, variables: Environment): Command {
     job.guest.options ?? [],
     ['env', ...settings, process.execPath, ...ava].map(quote),
   ].flat()
-  // A whole guest is one or two threads among the hundreds of the other jobs.
-  return ['nice', ['-n', '-5', process.execPath, join(built, 'test/vm/run.js'), ...guest]]
+  return [process.execPath, [join(built, 'test/vm/run.js'), ...guest]]
 }
 
 function pathsOf(job: Job): readonly string[] {

@@ -21,6 +21,7 @@ import { jobs as policyDiagnostics } from '../system/policy/diagnostics-jobs.ts'
 import { jobs as policy } from '../system/policy/jobs.ts'
 import { jobs as suggestions } from '../system/policy/suggest-jobs.ts'
 import { jobs as recipes } from '../system/recipes/jobs.ts'
+import { jobs as runner } from '../system/runner/jobs.ts'
 import { jobs as sandbox } from '../system/sandbox/jobs.ts'
 import { jobs as storedLists } from '../system/stored-lists/jobs.ts'
 import { jobs as swarm } from '../system/swarm/jobs.ts'
@@ -128,6 +129,7 @@ export const plan: readonly Job[] = [
   plugin,
   policy,
   recipes,
+  runner,
   storedLists,
   sandbox,
   suggestions,
