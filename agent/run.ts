@@ -4,6 +4,7 @@ import type { EarlySocket } from '../api/early-socket.ts'
 import { checkProxySocket } from '../api-proxy/socket-path.ts'
 import { withCluster } from '../cluster/settings.ts'
 import { markNamespace } from '../core/host/namespace-mark.ts'
+import { removeOwnPidFile, writePidFile } from '../core/host/pid-file.ts'
 import { createStopper } from '../core/restart.ts'
 import { doubtfulVariables, readSettings } from '../core/settings.ts'
 import { readTimers } from '../core/timers.ts'
@@ -39,7 +40,12 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
     platform: openPlatform(scope, settings),
     earlySocket,
     reloads,
-    onListening: markNamespace,
+    onListening() {
+      writePidFile(settings.runDir)
+      // A restart closes the scope but keeps the process, which scripts must still find.
+      process.on('exit', () => removeOwnPidFile(settings.runDir))
+      markNamespace()
+    },
     restart: (handover) => void stopper.restart(handover),
   })
   const stopper = createStopper(async () => {

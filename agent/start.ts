@@ -22,7 +22,6 @@ import { capacityOf, usableMemory } from '../core/host/capacity.ts'
 import { followHost } from '../core/host/host.ts'
 import { installHostCommand } from '../core/host/host-command.ts'
 import { loadHostId } from '../core/host/host-id.ts'
-import { removePidFile, writePidFile } from '../core/host/pid-file.ts'
 import type { Stopper } from '../core/restart.ts'
 import type { Settings } from '../core/settings.ts'
 import type { Timers } from '../core/timers.ts'
@@ -76,8 +75,6 @@ export async function startAgent(scope: Scope, dependencies: AgentDependencies):
   const started: Promise<Started> = Promise.resolve()
     .then(() => openSockets(sockets, dependencies, started))
     .then(() => {
-      writePidFile(settings.runDir)
-      scope.onClose(() => removePidFile(settings.runDir))
       dependencies.onListening()
       return startSecondPhase(scope, dependencies, sockets)
     })

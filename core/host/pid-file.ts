@@ -23,9 +23,18 @@ export function writePidFile(runDir: string): void {
   }
 }
 
-/** Removes the PID file if it exists. */
-export function removePidFile(runDir: string): void {
+function removePidFile(runDir: string): void {
   rmSync(fileOf(runDir), { force: true })
+}
+
+/** Removes the PID file unless it is another agent's. A failure is logged. */
+export function removeOwnPidFile(runDir: string): void {
+  try {
+    if (Number(readFileSync(fileOf(runDir), 'utf8')) === process.pid) removePidFile(runDir)
+  } catch (error) {
+    if (!hasCode(error, 'ENOENT'))
+      console.error(`midonet: cannot remove ${fileOf(runDir)} (${errorMessage(error)})`)
+  }
 }
 
 /** Returns the PID of the running agent, or undefined if there is none. */

@@ -184,8 +184,8 @@ ip netns add ${name} && touch ${mark}`)
     if (!this.#isAgentRunning) return
     // The machine may have its own process ids, so the signal is sent from inside.
     const pidFile = `${this.dir}/run/agent.pid`
-    await this.sh(`kill -${signal} $(cat ${pidFile})`)
-    await waitFor('the agent to exit', () => this.#isAgentRunning, false)
+    const said = await this.sh(`kill -${signal} $(cat ${pidFile})`)
+    await waitFor(`the agent to exit ${said}`.trim(), () => this.#isAgentRunning, false)
     rmSync(pidFile, { force: true })
   }
 

@@ -3,6 +3,7 @@ import { numberedPlugins } from '../../compat/releases.ts'
 import type { Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
+  { files: ['system/cluster/pid-file'], shards: ['default'] },
   ...['access', 'identity', 'recovery'].map(
     (file): Job => ({
       files: [`system/cluster/${file}`],
