@@ -14,6 +14,8 @@ const crashes = isLong ? { agent: 12, docker: 20 } : { agent: 7, docker: 10 }
 const width = 4
 const names = Array.from({ length: 8 }, (_, at) => `soak${at}`)
 const networks = ['red', 'blue', 'hidden', 'theirs']
+/** The client sometimes logs a line after an error. Its timestamp must not be read as a timeout of the driver. */
+const clientLog = /^time="[^"]+" level=\w+ msg=.*/gm
 
 let engine: Engine
 
@@ -68,7 +70,7 @@ async function operate(random: Random): Promise<Report> {
   const { code, stderr } = await engine.docker(...args)
   // Docker's forced removal succeeds for a missing object.
   const done = code === 0 && !stderr.includes('No such')
-  return { done, line: `docker ${args.join(' ')}: ${code} ${stderr.trim()}` }
+  return { done, line: `docker ${args.join(' ')}: ${code} ${stderr.replace(clientLog, '').trim()}` }
 }
 
 async function restartAgent(): Promise<void> {
