@@ -28,8 +28,8 @@ export async function execute(job: Job, env: Environment, log: string): Promise<
   mkdirSync(dirname(log), { recursive: true })
   const own = job.isOnline ? process.env : withoutCertificates(process.env)
   const inherited: NodeJS.ProcessEnv = { ...own, ...variables }
-  const shares = job.guest === undefined ? 1 : limits.guestShares
-  const [status] = await inCpuGroup(commandOf(job, variables), shares, ([program, args]) => {
+  const group = { jobName: nameOf(job), shares: job.guest === undefined ? 1 : limits.guestShares }
+  const [status] = await inCpuGroup(commandOf(job, variables), group, ([program, args]) => {
     // A file, unlike a pipe, does not keep the job open when a test leaves a process behind.
     const output = openSync(log, 'w')
     const child = spawn(program, args, {

@@ -1,6 +1,6 @@
 /** Creation and cleanup of the namespaces of a test machine. */
 import { type ChildProcess, spawn } from 'node:child_process'
-import { existsSync, openSync, readdirSync, readFileSync, rmdirSync } from 'node:fs'
+import { openSync, readFileSync } from 'node:fs'
 
 export const hostAddress = '192.0.2.1'
 export const outsideAddress = '192.0.2.2'
@@ -99,30 +99,4 @@ export async function startMachine(
   // unshare has forked; its only child is the machine's first process.
   const children = readFileSync(`/proc/${first.pid}/task/${first.pid}/children`, 'utf8')
   return { first, pid: Number(children.trim()) }
-}
-
-/** Removes the control groups of killed containers. Returns false while a task is still exiting. */
-export function removeCgroups(name: string): boolean {
-  const roots = ['/sys/fs/cgroup', ...foldersIn('/sys/fs/cgroup')]
-  return roots.map((root) => removeFolders(`${root}/${name}`)).every((removed) => removed)
-}
-
-function removeFolders(folder: string): boolean {
-  for (const child of foldersIn(folder)) removeFolders(child)
-  try {
-    rmdirSync(folder)
-    return true
-  } catch {
-    return !existsSync(folder)
-  }
-}
-
-function foldersIn(folder: string): string[] {
-  try {
-    return readdirSync(folder, { withFileTypes: true })
-      .filter((entry) => entry.isDirectory())
-      .map((entry) => `${folder}/${entry.name}`)
-  } catch {
-    return []
-  }
 }

@@ -11,7 +11,7 @@ import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
 import { downloaded, type Suite } from '../../downloads/catalog.ts'
 import { waitFor } from '../../wait.ts'
-import { removeCgroups } from '../docker/engine-machine.ts'
+import { removeCgroups } from '../cgroups.ts'
 
 const authorities = '/usr/local/share/outer-authorities.pem'
 /** Two systemd instances in one control group would stop each other's services. */

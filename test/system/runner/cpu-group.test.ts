@@ -1,9 +1,12 @@
 /** The runner's division of the processors between jobs. */
-import { existsSync, mkdirSync, writeFileSync } from 'node:fs'
-import { dirname, join } from 'node:path'
-import test from 'ava'
+import { spawnSync } from 'node:child_process'
+import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { basename, dirname, join } from 'node:path'
+import test, { type ExecutionContext } from 'ava'
 import { built } from '../../../packaging/project.ts'
+import { removeCgroups } from '../../lab/cgroups.ts'
 import { execute } from '../../runner/execute.ts'
+import { waitFor } from '../../wait.ts'
 
 /** Its titles are the CPU control groups of the job, and of a process that has left the job's session. */
 const sample = `import { execSync } from 'node:child_process'
@@ -29,4 +32,36 @@ test('each job has its own CPU control group, which also holds its daemons and e
     for (const hierarchy of ['/sys/fs/cgroup', '/sys/fs/cgroup/cpu'])
       t.false(existsSync(`${hierarchy}${group}`))
   }
+})
+
+/** Runs two jobs of `script` in a runner that `prefix` starts, and returns the runner's messages. */
+function messagesOf(t: ExecutionContext, prefix: readonly string[], script: string): string[] {
+  const runner = `import { spawnSync } from 'node:child_process'
+import { inCpuGroup } from ${JSON.stringify(join(built, 'test/runner/cpu-group.js'))}
+const run = async (command) => spawnSync(...command, { stdio: 'ignore' })
+const job = (name) => inCpuGroup(['sh', ['-c', ${JSON.stringify(script)}, name]], { jobName: name, shares: 1 }, run)
+await Promise.all(['first', 'second'].map(job))`
+  const [program = '', ...args] = [...prefix, process.execPath, '--input-type=module', '-e', runner]
+  const { status, stderr } = spawnSync(program, args, { encoding: 'utf8' })
+  t.is(status, 0, stderr)
+  return stderr.split('\n').filter(Boolean)
+}
+
+test('the runner says once that it cannot create control groups', (t) => {
+  const hide = 'mount -t tmpfs -o ro none /sys/fs/cgroup && exec "$@"'
+  const messages = messagesOf(t, ['unshare', '--mount', 'sh', '-c', hide, 'sh'], 'true')
+  t.is(messages.length, 1)
+  t.regex(messages.join(), /^Jobs get no CPU control groups \(ENOENT/)
+})
+
+test('the runner names a job that leaves a process running, and where to find it', async (t) => {
+  t.deepEqual(messagesOf(t, [], 'sleep 0.5 &'), [])
+  const messages = messagesOf(t, [], '[ $0 = first ] || { sleep 60 & }')
+  t.is(messages.length, 1)
+  t.regex(messages.join(), /^The job second left processes running/)
+  const list = /\/sys\S+cgroup.procs/.exec(messages.join())?.[0] ?? ''
+  const pid = Number(readFileSync(list, 'utf8'))
+  t.is(readFileSync(`/proc/${pid}/comm`, 'utf8'), 'sleep\n')
+  process.kill(pid)
+  await waitFor('the group to be empty', () => removeCgroups(basename(dirname(list))), true)
 })
