@@ -19,7 +19,7 @@ import type { Preferred } from '../simulator/walk/chain-context.ts'
 import type { Missing, OutcomeKind } from '../simulator/walk/outcome.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
 import { commitState } from './commit.ts'
-import { flowActions, recirculates } from './flow/actions.ts'
+import { flowActions, outputsTo, recirculates } from './flow/actions.ts'
 import type { FlowInstaller } from './flow/installer.ts'
 import { covers } from './flow/masks.ts'
 import { type Learning, limits as learningLimits } from './learning.ts'
@@ -66,7 +66,7 @@ export function inheritPublished(
   }
 }
 
-/** Compares each flow in the datapath with its simulation, and keeps or removes it. */
+/** Compares each flow in the datapath with its simulation, and keeps or removes it. Then updates outdated vports. */
 export function adoptFlows(dependencies: AdoptionDependencies): { kept: number; removed: number } {
   // The most recently used flow comes last, so it wins if a MAC address appears on two ports.
   const installed = [...dependencies.datapath.flows()]
@@ -82,6 +82,7 @@ export function adoptFlows(dependencies: AdoptionDependencies): { kept: number; 
     dependencies.datapath.remove(flow.id)
     removed++
   }
+  dependencies.datapath.outdatedPorts?.update()
   return { kept: installed.length - removed, removed }
 }
 
@@ -181,14 +182,15 @@ function judge(dependencies: AdoptionDependencies, flow: InstalledFlow): boolean
   return agrees(dependencies, flow) && take(dependencies, flow)
 }
 
-/** Adopts the flow that was just simulated, if there is room. */
+/** Adopts the flow that was just simulated, if there is room and it outputs to no outdated vport. */
 function take(
-  { sim, flows, denials, nowMs }: AdoptionDependencies,
+  { datapath: { outdatedPorts }, sim, flows, denials, nowMs }: AdoptionDependencies,
   flow: InstalledFlow,
   predicted?: Prediction,
 ): boolean {
   if (flows.table.size >= flows.limit) return false
   const { key, mask, guard, actions = [] } = flow
+  if (outdatedPorts !== undefined && outputsTo(actions, outdatedPorts.vports)) return false
   const tags = predicted?.tags ?? sim.tags.slice(0, sim.tagCount)
   const isOutdated = (guard?.minTtl ?? 0) > 0 && !equalKeys(mask, predicted?.mask ?? mask)
   const basis = { tags, tagCount: tags.length, sources: sim.sources, endsMs: undefined }

@@ -7,9 +7,9 @@
 
 import type { Datapath, InstalledFlow, Vport } from '../datapath/datapath.ts'
 import { isVethName } from '../names/interface-name.ts'
-import { type Action, innerActions } from '../packet/action.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 import { inPort } from '../packet/key-fields.ts'
+import { outputsTo } from './flow/actions.ts'
 import type { FlowTable } from './flow/table.ts'
 
 /** The container vports without a binding. */
@@ -64,12 +64,4 @@ export class UnknownVports {
 
 function touches({ key, actions }: InstalledFlow, vports: ReadonlySet<number>): boolean {
   return vports.has(inPort(key)) || (actions !== undefined && outputsTo(actions, vports))
-}
-
-function outputsTo(actions: readonly Action[], vports: ReadonlySet<number>): boolean {
-  return actions.some((action) =>
-    action.kind === 'output'
-      ? vports.has(action.port)
-      : innerActions(action).some((inner) => outputsTo(inner, vports)),
-  )
 }

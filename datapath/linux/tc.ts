@@ -39,7 +39,10 @@ const directAction = 1
 const info = (0x4d4e << 16) | 0x0300
 const handle = 1
 
-/** Adds a `clsact` qdisc if there is none, and returns whether it did. @throws NetlinkError */
+/**
+ * Adds a `clsact` qdisc if there is none, and returns whether it did. While the kernel adds it, the interface
+ * drops all outgoing packets (dev_deactivate in net/sched/sch_generic.c). @throws NetlinkError
+ */
 export function ensureClsact(socket: NetlinkSocket, index: number): boolean {
   const payload = tcHeader(index, clsactHandle, clsactParent, 0).attributeText(tca.kind, 'clsact')
   const flags = flag.create | flag.exclusive

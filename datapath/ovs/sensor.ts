@@ -65,6 +65,11 @@ export function openSensorFilter(links: NetlinkSocket, name: string): SensorFilt
   }
 }
 
+/** Returns whether an interface has a sensor. Replacing one is atomic, but the first one needs a new qdisc. */
+export function hasSensor(links: NetlinkSocket, index: number): boolean {
+  return directions.some((direction) => findFilter(links, index, direction)?.name === filterName)
+}
+
 /** Detaches the sensor from an interface, if it has one. */
 export function detachSensor(links: NetlinkSocket, index: number): void {
   for (const direction of directions)

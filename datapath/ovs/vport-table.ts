@@ -1,5 +1,5 @@
 /** The vports: interfaces that are attached to the datapath, each with an upcall socket. */
-import { DatapathError, type Sensor, type Vport } from '../datapath.ts'
+import { DatapathError, type OutdatedPorts, type Sensor, type Vport } from '../datapath.ts'
 import { SensorReader } from '../ebpf/sensor/reader.ts'
 import { borrow, restore } from '../linux/interface-restore.ts'
 import { monitorLinks } from '../linux/link-monitor.ts'
@@ -9,7 +9,7 @@ import { close, interfaceIndex, interfaceName } from '../linux/syscall.ts'
 import { openUpcallSocket, portIdOf, type Receiver } from './channel.ts'
 import type { Module } from './module.ts'
 import { vportInternal, vportNetdev, vportsMax } from './protocol.ts'
-import { detachSensor, openSensorFilter, type SensorFilter } from './sensor.ts'
+import { detachSensor, hasSensor, openSensorFilter, type SensorFilter } from './sensor.ts'
 
 interface Port {
   readonly vport: Vport
@@ -33,7 +33,16 @@ export class VportTable {
   /** Receives the upcalls that belong to no vport. While it is open, no other agent can start. */
   readonly #own: number
   readonly #filter: SensorFilter | undefined
+  /** The adopted vports that have no sensor yet. */
+  readonly #withoutSensor = new Set<number>()
   readonly sensor: Sensor | undefined
+  readonly outdated: OutdatedPorts = {
+    vports: this.#withoutSensor,
+    update: () => {
+      for (const [number, { ifindex }] of this.#ports)
+        if (this.#withoutSensor.delete(number)) this.#filter?.attach(ifindex)
+    },
+  }
 
   /** @throws DatapathError `EBUSY` */
   constructor(name: string, module: Module, receiver: Receiver) {
@@ -56,7 +65,9 @@ export class VportTable {
       const fd = this.#openSocket(number)
       module.directVport(number, this.#ownId | number)
       this.#remember({ vport: { number, name: interfaceName }, type, ifindex, fd })
-      if (type === vportNetdev) this.#filter?.attach(ifindex)
+      if (type !== vportNetdev || this.#filter === undefined) continue
+      if (hasSensor(this.#links, ifindex)) this.#filter.attach(ifindex)
+      else this.#withoutSensor.add(number)
     }
     this.#monitor.watch((events) => {
       for (const event of events)
@@ -151,6 +162,7 @@ export class VportTable {
   #forget({ vport, ifindex, fd }: Port): void {
     this.#ports.delete(vport.number)
     this.#numbers.delete(ifindex)
+    this.#withoutSensor.delete(vport.number)
     this.#list = undefined
     this.#receiver.overrunsBySocket.delete(fd)
     close(fd)

@@ -83,3 +83,12 @@ export function fragmentPacket(
 ): readonly Uint8Array[] {
   return fragmentFrame(packet, mtu, offload && pendingChecksumOf(offload)) ?? []
 }
+
+/** Returns whether any action, also a nested one, outputs to one of the vports. */
+export function outputsTo(actions: readonly Action[], vports: ReadonlySet<number>): boolean {
+  return actions.some((action) =>
+    action.kind === 'output'
+      ? vports.has(action.port)
+      : innerActions(action).some((inner) => outputsTo(inner, vports)),
+  )
+}

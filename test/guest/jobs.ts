@@ -17,7 +17,13 @@ const core: Group = { ...group('datapath-ovs', 'datapath-ovs-track', 'agent-ovs'
  */
 const onEachKernel = [
   core,
-  group('datapath-ovs-kernel', 'datapath-ovs-conntrack', 'datapath-ovs-netfilter', 'fairness-ovs'),
+  group(
+    'datapath-ovs-kernel',
+    'datapath-ovs-conntrack',
+    'datapath-ovs-netfilter',
+    'fairness-ovs',
+    'adoption-ovs',
+  ),
   group('hosts-ovs', 'tunnel-ovs'),
   ...['policy', 'group', 'service', 'balance', 'balance6', 'six', 'l2'].map((name) =>
     group(`${name}-ovs`),
