@@ -81,20 +81,42 @@ export function borrow(
 
 /** Restores an interface. It is not an error if the interface is gone or was never borrowed. */
 export function restore(socket: NetlinkSocket, index: number): void {
+  attempt(`the settings of interface ${index}`, 'its alias lists them', () =>
+    applySavedSettings(socket, index),
+  )
+}
+
+function applySavedSettings(socket: NetlinkSocket, index: number): void {
+  const state = readLink(socket, index)
+  const before = state && readSavedSettings(state.alias)
+  if (state === undefined || before === undefined) return
+  const { name } = state
+  if (before.qdisc)
+    attempt(`the qdiscs of ${name}`, `run: tc qdisc del dev ${name} clsact`, () =>
+      removeClsact(socket, index),
+    )
+  const set = (before.up ? flags.up : 0) | (before.promiscuous ? flags.promiscuous : 0)
+  change(socket, index, set, flags.up | flags.promiscuous, before.alias)
+  // The addresses come last, because an interface loses them when it goes down.
+  if (!before.ipv6) return
+  writeSetting(name, '0')
+  for (const cidr of before.addresses6)
+    attempt(
+      `the address ${cidr} of ${name}`,
+      `enable IPv6 on the interface, and run: ip address add ${cidr} dev ${name}`,
+      () => addAddress6(socket, index, cidr),
+    )
+}
+
+/** Runs a step of `restore`. A failure is a warning, because it must not stop the removal of the port. */
+function attempt(subject: string, remedy: string, step: () => void): void {
   try {
-    const state = readLink(socket, index)
-    const before = state && readSavedSettings(state.alias)
-    if (state === undefined || before === undefined) return
-    if (before.qdisc) removeClsact(socket, index)
-    const set = (before.up ? flags.up : 0) | (before.promiscuous ? flags.promiscuous : 0)
-    change(socket, index, set, flags.up | flags.promiscuous, before.alias)
-    // The addresses come last, because an interface loses them when it goes down.
-    if (!before.ipv6) return
-    writeSetting(state.name, '0')
-    for (const cidr of before.addresses6) addAddress6(socket, index, cidr)
+    step()
   } catch (error) {
-    // The interface can disappear at any time.
     if (!(error instanceof NetlinkError)) throw error
+    // The interface can disappear at any time, and the user may have added an address again.
+    if (error.code === 'ENODEV' || error.code === 'EEXIST') return
+    console.error(`midonet: warning: cannot restore ${subject} (${error.message}); ${remedy}`)
   }
 }
 
@@ -182,11 +204,7 @@ function addAddress6(socket: NetlinkSocket, index: number, text: string): void {
   // The interface had this address before, so duplicate address detection is skipped.
   const payload = new PayloadWriter().u8(inet6).u8(cidr.prefixLength).u8(noDad).u8(0).u32(index)
   payload.attribute(ifaAddress, ip6Bytes(cidr.address))
-  try {
-    socket.change('add address', message.newAddress, flag.create, payload.finish())
-  } catch (error) {
-    if (!(error instanceof NetlinkError)) throw error
-  }
+  socket.change('add address', message.newAddress, flag.create, payload.finish())
 }
 
 /** struct ifinfomsg */

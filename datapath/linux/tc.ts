@@ -55,13 +55,13 @@ export function ensureClsact(socket: NetlinkSocket, index: number): boolean {
   }
 }
 
-/** Removes the qdisc with all its filters. A missing qdisc or interface is not an error. */
+/** Removes the qdisc with all its filters. A missing qdisc or interface is not an error. @throws NetlinkError */
 export function removeClsact(socket: NetlinkSocket, index: number): void {
   const payload = tcHeader(index, clsactHandle, clsactParent, 0).attributeText(tca.kind, 'clsact')
   try {
     socket.change(`remove clsact of interface ${index}`, delQdisc, 0, payload.finish())
   } catch (error) {
-    if (!(error instanceof NetlinkError)) throw error
+    if (!wasMissing(error)) throw error
   }
 }
 
@@ -92,9 +92,13 @@ export function removeFilter(socket: NetlinkSocket, index: number, direction: Di
   try {
     socket.change(`remove program of interface ${index}`, delFilter, 0, payload.finish())
   } catch (error) {
-    if (!(error instanceof NetlinkError) || !['ENOENT', 'ENODEV', 'EINVAL'].includes(error.code))
-      throw error
+    if (!wasMissing(error)) throw error
   }
+}
+
+/** Returns whether a removal has failed for lack of its object. Without the qdisc, the error is EINVAL. */
+function wasMissing(error: unknown): boolean {
+  return error instanceof NetlinkError && ['ENOENT', 'ENODEV', 'EINVAL'].includes(error.code)
 }
 
 /** Returns the filter at MidoNet's priority, if there is one. */
@@ -152,9 +156,8 @@ function listFilters(
       .dump(`filters of interface ${index}`, getFilter, payload)
       .map((message) => message.payload)
   } catch (error) {
-    // Without clsact, or without the interface, there are no filters.
-    const absent = ['ENOENT', 'ENODEV', 'EINVAL', 'ENOTSUP', 'EOPNOTSUPP']
-    if (error instanceof NetlinkError && absent.includes(error.code)) return []
+    // A kernel without classifiers has no filters. For a missing qdisc or interface, the dump is empty.
+    if (error instanceof NetlinkError && ['ENOTSUP', 'EOPNOTSUPP'].includes(error.code)) return []
     throw error
   }
 }

@@ -10,7 +10,9 @@ export const jobs: readonly Job[] = [
   { files: ['guest/netfilter-full'], shards: ['kernels'], guest: { kernel: '6.1' } },
   { files: ['system/datapath/datapath-isolation'], shards: ['default', 'soaks'] },
   {
-    files: ['system/datapath/datapath-links', 'system/datapath/link-monitor'],
+    files: ['datapath-links', 'link-monitor', 'interface-restore'].map(
+      (file) => `system/datapath/${file}`,
+    ),
     shards: ['default'],
   },
   { files: ['system/datapath/datapath-netfilter'], shards: ['default', 'soaks'] },
