@@ -14,6 +14,7 @@ let hosts: Hosts
 
 const onHost = async (script: string) => (await hosts.in('1', script)).trim()
 const problems = async () => JSON.stringify(await hosts.stage(0).ask('GET', '/status'))
+const probe = () => ping(hosts, 'a', addressOf(b), { waitS: 1 })
 
 /** Returns the counters that show whether a card, the kernel's ARP queue or the datapath has lost a packet. */
 async function readCounters(): Promise<string> {
@@ -32,7 +33,7 @@ test.before(async () => {
   await furnishHosts(hosts, 1450, [a, b])
   for (const { name } of [a, b]) await serveTcp(hosts, name)
   // The first ports load the programs, which takes an emulated verifier longer than a ping waits.
-  await waitFor('the tunnel over the veth pairs', () => ping(hosts, 'a', addressOf(b)), answered)
+  await waitFor('the tunnel over the veth pairs', probe, answered)
 })
 
 test.after.always(() => hosts?.close())
@@ -101,6 +102,6 @@ test.serial("another user of the tunnel's port is reported, until it has left", 
   await hosts.put(['tunnelZone', { id: '', ...zone, udpPort: 8472 }])
   await eventually(t, problems, /another overlay.*tunnel-zone default set port 7382/)
   await onHost('ip link del flannel')
-  await eventually(t, () => ping(hosts, 'a', addressOf(b)), answered)
+  await eventually(t, probe, answered)
   t.notRegex(await problems(), /another overlay/)
 })

@@ -11,7 +11,12 @@ export const jobs: readonly Job[] = [
     isOnline: true,
     processors: 2,
   },
-  { files: ['system/hardware/cards'], shards, guest: { kernel: '6.1', options: ['--cards'] } },
+  // On one emulated processor, etcd and two agents can need most of AVA's time limit to start.
+  {
+    files: ['system/hardware/cards'],
+    shards,
+    guest: { kernel: '6.1', processors: 2, options: ['--cards'] },
+  },
   // On newer kernels, this runsc takes every network namespace for the host's.
   { files: ['system/hardware/gvisor'], shards, needs: ['gvisor'], guest: { kernel: '6.1' } },
   { files: ['system/hardware/counters'], shards, guest: { kernel: '5.10' } },
