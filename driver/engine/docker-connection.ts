@@ -1,5 +1,6 @@
 /** The connection of dockerode to Docker's socket. */
 import { Agent, type ClientRequest, type ClientRequestArgs } from 'node:http'
+import { inspect } from 'node:util'
 import Dockerode from 'dockerode'
 
 declare module 'http' {
@@ -19,6 +20,11 @@ class DockerAgent extends Agent {
       response.once('error', (error) => request.emit('error', error)),
     )
     super.addRequest(request, options)
+  }
+
+  /** docker-modem formats the options of each request, even without debugging. That would cover every open socket. */
+  [inspect.custom](): string {
+    return 'DockerAgent'
   }
 }
 

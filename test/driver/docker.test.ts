@@ -1,9 +1,12 @@
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer, type RequestListener } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { inspect } from 'node:util'
 import test, { type ExecutionContext } from 'ava'
 import { openDocker } from '../../driver/engine/docker.ts'
+import { clientOf } from '../../driver/engine/docker-connection.ts'
 import { DockerMirror } from '../../driver/engine/mirror.ts'
 import { codesOf, scopeOf } from '../runtime/scope.ts'
 import { eventually } from '../wait.ts'
@@ -294,4 +297,21 @@ test('a listing shows the containers whose health check does not pass', async (t
     containers.map(({ isUnready = false }) => isUnready),
     [false, false, true, true],
   )
+})
+
+test('a request does not format the open sockets as text', async (t) => {
+  const socketPath = await startDocker(t, (_, response) => response.end('{}'))
+  const counts = { opened: 0, formatted: 0 }
+  const watch = (message: unknown) => {
+    counts.opened++
+    const { socket } = message as { socket: object }
+    Object.assign(socket, { [inspect.custom]: () => String(++counts.formatted) })
+  }
+  subscribe('net.client.socket', watch)
+  t.teardown(() => void unsubscribe('net.client.socket', watch))
+  const docker = clientOf({ socketPath })
+  await docker.info()
+  await docker.info()
+  t.true(counts.opened > 0)
+  t.is(counts.formatted, 0)
 })
