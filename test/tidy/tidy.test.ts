@@ -16,6 +16,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     'files names',
     'problems',
     'runtime',
+    'migrations',
     'topology datapath',
     'simulator api',
     'forwarder driver gateway',
@@ -55,6 +56,7 @@ const packages: Record<string, readonly string[]> = {
   'reflect-metadata': ['cluster/x509.ts'],
   'classic-level': ['topology/store/leveldb.ts'],
   zod: [
+    'migrations/',
     'topology/',
     'api/operation.ts',
     'api/request.ts',

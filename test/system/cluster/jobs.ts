@@ -1,5 +1,5 @@
 /** The jobs that test several hosts with one etcd. */
-import { numberedPlugins } from '../../compat/releases.ts'
+import { latestPlugin } from '../../compat/releases.ts'
 import type { Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
@@ -47,7 +47,7 @@ export const jobs: readonly Job[] = [
   {
     files: ['system/cluster/managed-upgrade'],
     shards: ['install'],
-    needs: ['plugin', ...numberedPlugins],
+    needs: ['plugin', latestPlugin],
   },
   {
     files: ['system/cluster/tutorial'],
@@ -87,12 +87,12 @@ export const jobs: readonly Job[] = [
   {
     files: ['system/cluster/etcd-versions'],
     shards: ['versions'],
-    needs: ['plugin-ff1e547d', 'bundled-etcd'],
+    needs: [latestPlugin, 'bundled-etcd'],
   },
   {
     files: ['system/cluster/etcd-plugin'],
     shards: ['install'],
-    needs: ['plugin', ...numberedPlugins],
+    needs: ['plugin', latestPlugin],
   },
   { files: ['system/cluster/failover'], shards: ['faults'] },
   {

@@ -1,5 +1,5 @@
 /** The jobs that test the driver on Docker Engines. */
-import { numberedPlugins } from '../../compat/releases.ts'
+import { latestPlugin } from '../../compat/releases.ts'
 import { against, type Job, soak } from '../../runner/job.ts'
 
 const filesOf = (...names: string[]) => names.map((name) => `system/docker/${name}`)
@@ -40,28 +40,8 @@ export const jobs: readonly Job[] = [
       ...against('docker', suite),
     }),
   ),
-  {
-    files: filesOf('uplink-hosts'),
-    shards: ['install'],
-    needs: ['plugin-544a776', 'plugin-472bb45'],
-  },
-  {
-    files: filesOf('upgrade-hosts'),
-    shards: ['install'],
-    needs: ['plugin-472bb45', ...numberedPlugins],
-  },
-  // Version 0.2.0 has no fast path.
-  {
-    files: filesOf('upgrade-fast-path'),
-    shards: ['install'],
-    needs: ['plugin-472bb45', 'plugin-ff1e547d'],
-  },
-  {
-    files: filesOf('upgrade-uplink'),
-    shards: ['install'],
-    needs: ['plugin-472bb45', ...numberedPlugins],
-  },
-  { files: filesOf('upgrade-vip'), shards: ['install'], needs: numberedPlugins },
+  { files: filesOf('uplink-hosts'), shards: ['install'] },
+  { files: filesOf('upgrade-hosts'), shards: ['install'], needs: [latestPlugin] },
   { files: filesOf('proxy-clients'), shards: ['soaks'] },
   { files: filesOf('fault-table'), shards: ['default', 'faults'] },
   { files: filesOf('fault-table-hosts'), shards: ['faults'] },

@@ -1,5 +1,5 @@
 /** The jobs that test the managed plugin and its upgrades. */
-import { releases } from '../../compat/releases.ts'
+import { latestPlugin } from '../../compat/releases.ts'
 import { against, type Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
@@ -12,13 +12,13 @@ export const jobs: readonly Job[] = [
   {
     files: ['system/plugin/upgrade'],
     shards: ['install'],
-    needs: ['plugin', ...releases.map((release) => `plugin-${release}` as const)],
+    needs: ['plugin', latestPlugin],
   },
   { files: ['system/plugin/datapath-choice'], shards: ['ovs-cluster'], guest: { kernel: '6.1' } },
   {
     files: ['system/plugin/plugin-datapath'],
     shards: ['ovs-cluster'],
-    needs: ['plugin', 'plugin-472bb45'],
+    needs: ['plugin', latestPlugin],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3072 },
   },
   ...(['trixie', 'sid'] as const).map(

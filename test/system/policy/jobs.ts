@@ -1,11 +1,12 @@
 /** The jobs that test network policies on Docker Engines. */
+import { latestPlugin } from '../../compat/releases.ts'
 import { against, type Job, soak } from '../../runner/job.ts'
 
 const lists = { files: ['system/policy/lists'] }
 const swarm = { name: 'lists-swarm', files: ['system/policy/swarm'] }
 const dns = { name: 'dns-proxy', files: ['system/policy/dns'] }
 const history = { files: ['system/policy/history'] }
-const historyNeeds = ['conda-compose', 'plugin-ff1e547d', 'plugin-5b55d543'] as const
+const historyNeeds = ['conda-compose', latestPlugin] as const
 const tls = { name: 'lists-tls', files: ['system/policy/tls'] }
 const labels = { files: ['system/policy/labels'] }
 const names = { name: 'dns-names', files: ['system/policy/names'] }
