@@ -454,8 +454,9 @@ export class Delivery {
   #await(current: PacketContext): void {
     const { sim, states, now } = this.#dependencies
     const parked = { ...parkedOf(current, current.start ?? '', now()), hasWaited: true }
-    const { missed } = sim.context
-    if (!this.waiting.add(parked, missed.slice(), states.waitEndMs(now()))) this.#resume([parked])
+    // New source ports must not end the wait during a transfer, which may still bring the packet's connection.
+    const tags = sim.context.missed.filter((tag) => tag !== natSharesTag || !states.isExpecting)
+    if (!this.waiting.add(parked, tags, states.waitEndMs(now()))) this.#resume([parked])
   }
 
   /** Queues a packet that found no source port, if a port block is about to arrive. */
