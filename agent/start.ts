@@ -22,6 +22,7 @@ import { capacityOf, usableMemory } from '../core/host/capacity.ts'
 import { followHost } from '../core/host/host.ts'
 import { installHostCommand } from '../core/host/host-command.ts'
 import { loadHostId } from '../core/host/host-id.ts'
+import { rejectOlderAgents } from '../core/host/older-agents.ts'
 import type { Stopper } from '../core/restart.ts'
 import type { Settings } from '../core/settings.ts'
 import type { Timers } from '../core/timers.ts'
@@ -130,6 +131,7 @@ async function startSecondPhase(
   const cluster = new Cluster(scope, { settings: given, timers, links, client, hostId, restart })
   const settings = await cluster.start(deletionGuard)
   const store = await cluster.openStore(settings, deletionGuard)
+  await rejectOlderAgents(scope, { store, hostId, isManaged: cluster.member !== undefined })
   const underlay = settings.encrypt === 'on' ? undefined : settings.underlay
   await followHost(scope, { store, hostId, links, underlay, nat: cluster.member?.membership })
   const liveness = new Liveness(scope, store, hostId, platform.probeKernel)

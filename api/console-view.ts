@@ -1,5 +1,5 @@
 /** The data that the agent sends to the console. Both have the same version, so these types are not a stable API. */
-import type { ConnectionSummary, HostReport } from '../topology/schema/report.ts'
+import type { HostReport } from '../topology/schema/report.ts'
 import type {
   BalancerSummary,
   ContainerSummary,
@@ -122,3 +122,9 @@ export interface EncryptionView {
     readonly handshakeAgeS: number | undefined
   }[]
 }
+
+/** The connections from one source to one destination port. */
+export type ConnectionSummary = Pick<
+  HostReport['refused'][number],
+  'src' | 'dst' | 'protocol' | 'port'
+>

@@ -1,8 +1,6 @@
 /** The conflicts between a joining host's topology and a cluster's, described with the names that users know. */
 import { TopologyError } from '../topology/error.ts'
-import { findLongListObstacle, hostsBefore, storedListFormat } from '../topology/host-format.ts'
 import { type Kind, kinds, type Network, type Pool } from '../topology/model.ts'
-import { isLongList } from '../topology/policy/list.ts'
 import { claimsOf, nameMark, staticEntryMark } from '../topology/references.ts'
 import { networksOverlapping, poolsOverlapping, referrers } from '../topology/referrers.ts'
 import type { Change, Draft, Entry, Reader } from '../topology/store/store.ts'
@@ -34,19 +32,6 @@ export function poolConflicts(sides: Sides): readonly string[] {
 
 /** Returns the conflicts of the host's stored lists. A join must not change what a running container may reach. */
 export function listConflicts({ cluster, own }: Sides): readonly string[] {
-  const isUsed =
-    own.list('policyList').length > 0 ||
-    own.list('endpoint').some((endpoint) => endpoint.writtenPolicy)
-  const older = isUsed ? hostsBefore(cluster, storedListFormat).join(', ') : ''
-  if (older !== '')
-    return [
-      `this host's stored lists or default egress list require this version on all hosts; upgrade ${older} first`,
-    ]
-  const hasLongList =
-    own.list('policyList').some(({ entries }) => isLongList(entries)) ||
-    own.list('endpoint').some(({ policy }) => isLongList(policy?.egress))
-  const obstacle = hasLongList ? findLongListObstacle(cluster) : undefined
-  if (obstacle !== undefined) return [obstacle]
   return own.list('policyList').flatMap(({ id, entries }) => {
     const other = cluster.get('policyList', id)?.entries
     if (other === undefined || `${other.toSorted()}` === `${entries.toSorted()}`) return []

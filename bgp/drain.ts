@@ -9,7 +9,6 @@ import { randomUUID } from 'node:crypto'
 import type { Scope } from '../runtime/scope.ts'
 import { until } from '../runtime/wait.ts'
 import { isWithin } from '../topology/cidr.ts'
-import { drainFormat, readersOf } from '../topology/host-format.ts'
 import type { Kind, ObjectOf } from '../topology/model.ts'
 import type { Draft, Reader, Store } from '../topology/store/store.ts'
 import { errorMessage } from '../values/error.ts'
@@ -58,9 +57,10 @@ export async function drainBefore<T>(
     change.apply(draft)
     after = sessionsOf(draft)
   })
-  const able = new Set(readersOf(store, drainFormat))
   const requests = [...before]
-    .filter(([key, { gateway }]) => !after.has(key) && able.has(gateway))
+    .filter(
+      ([key, { gateway }]) => !after.has(key) && store.get('hostAlive', gateway) !== undefined,
+    )
     .map(([, session]): Request => ({ id: randomUUID(), host, ...session }))
   if (requests.length === 0) return commit()
   try {

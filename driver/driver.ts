@@ -31,7 +31,7 @@ import type { PortResolver } from './port-proxy.ts'
 import { endFinder } from './reconcile/cni.ts'
 import { followDeferredIpv6 } from './reconcile/deferred-ipv6.ts'
 import type { ReadSandbox } from './reconcile/finding.ts'
-import { followHostPeers, upgradeLists } from './reconcile/policies.ts'
+import { followHostPeers, followSharedLists } from './reconcile/policies.ts'
 import { Reconciler, type ReconcilerTimers } from './reconcile/reconciler.ts'
 import { findRemovedSandboxes } from './reconcile/removed-sandboxes.ts'
 import { followSubnets } from './reconcile/reserved-subnets.ts'
@@ -136,7 +136,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   new ServiceWatch(scope, { store, docker, engine })
   new LocalTasks(scope, { store, host, docker })
   followHostPeers(scope, state, links)
-  upgradeLists(scope, state)
+  followSharedLists(scope, state)
   followStoredLists(scope, state, names)
   followSubnets(scope, state, passMs)
   followPorts(scope, state, names)

@@ -271,7 +271,7 @@ export function promisesOf({ peers, ports }: VirtualTopology): ReadonlyMap<strin
   const promises = new Map<string, number>()
   // A host without networks is probed at the minimum size.
   for (const host of peers.tunnelPaths.keys())
-    if (peers.repliesToProbes(host)) promises.set(host, limits.least)
+    if (peers.isAlive(host)) promises.set(host, limits.least)
   if (promises.size === 0) return promises
   for (const port of ports.values()) {
     const known = port.kind === 'bridge' ? valueAt(promises, port.remote?.host) : undefined
@@ -304,7 +304,8 @@ function begun(promised: number, dueMs: number): Omit<Path, 'unanswered'> {
   }
 }
 
-function isProbing(message: Uint8Array): boolean {
+/** Returns whether a message on the flow state key is a probe or its reply. */
+export function isProbing(message: Uint8Array): boolean {
   if (message.length < headSize || readU8(message, 0) !== version) return false
   const kind = readU8(message, 1)
   return kind === kinds.probe || kind === kinds.answer

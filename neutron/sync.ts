@@ -11,7 +11,6 @@ import type { Problem } from '../problems/index.ts'
 import type { Scope } from '../runtime/scope.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import { StoreError } from '../topology/error.ts'
-import { fullIpv6Format, isReadByAll } from '../topology/host-format.ts'
 import type { NeutronRecord } from '../topology/model.ts'
 import { isEphemeral } from '../topology/schema/host.ts'
 import { neutronResources } from '../topology/schema/neutron.ts'
@@ -57,7 +56,7 @@ export class NeutronSync {
       name: 'openstack-changes',
       source: store,
       handle: ({ changes }) => {
-        this.#isVerified &&= changes.every(({ kind }) => isEphemeral(kind) && kind !== 'hostAlive')
+        this.#isVerified &&= changes.every(({ kind }) => isEphemeral(kind))
       },
       resync: () => {
         this.#isVerified = false
@@ -204,8 +203,6 @@ export class NeutronSync {
     const { value } = await this.#store.transact((draft) => {
       const writer = new Writer(
         draft,
-        // Read from the replica, so that the start of an agent does not conflict with this transaction.
-        isReadByAll(this.#store, fullIpv6Format),
         batch.filter((item) => typeof item === 'string'),
       )
       for (const item of batch) if (typeof item !== 'string') writer.take(item, now)

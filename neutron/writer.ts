@@ -26,12 +26,10 @@ export class Writer {
   /** The `<kind>/<id>` of the objects that were written, and of those that a record no longer produces. */
   readonly #written = new Set<string>()
   readonly #dropped = new Set<string>()
-  readonly #isUpgraded: boolean
   #writes = 0
 
   /** `due` lists records to translate even if they do not change. */
-  constructor(draft: Draft, isUpgraded: boolean, due: Iterable<string> = []) {
-    this.#isUpgraded = isUpgraded
+  constructor(draft: Draft, due: Iterable<string> = []) {
     this.#draft = draft
     this.#records = new Records(draft)
     this.#due = new Set(due)
@@ -84,7 +82,7 @@ export class Writer {
 
   #translate(record: NeutronRecord): void {
     const writes = this.#writes
-    const cloud = new Cloud(this.#records, this.#isUpgraded)
+    const cloud = new Cloud(this.#records)
     const object = objectOf(record.resource, record)
     const plan = translate(cloud, record.resource, object)
     const made = new Set<string>()

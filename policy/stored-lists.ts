@@ -13,11 +13,10 @@ import { jobOfNetwork } from '../names/job.ts'
 import { displayName, type Names } from '../names/names.ts'
 import { andMore } from '../problems/catalog.ts'
 import { closest } from '../text/typing.ts'
-import { findLongListObstacle, hostsBefore, storedListFormat } from '../topology/host-format.ts'
 import { hostNamer } from '../topology/host-name.ts'
 import type { PolicyList } from '../topology/model.ts'
 import { EntryError } from '../topology/policy/entry.ts'
-import { findExcess, isLongList, parseListName, referencesIn } from '../topology/policy/list.ts'
+import { findExcess, parseListName, referencesIn } from '../topology/policy/list.ts'
 import { parseStoredEntries } from '../topology/policy/list-file.ts'
 import { describeUnknownList, expandList, type ListReader } from '../topology/policy/stored.ts'
 import { referrers } from '../topology/referrers.ts'
@@ -106,12 +105,6 @@ async function changeList(
 
 function putList(dependencies: StoredListDependencies, draft: Draft, change: ListChange) {
   const { operation, name } = change
-  const hosts = hostsBefore(draft, storedListFormat).join(', ')
-  if (hosts !== '')
-    throw new ApiError(
-      'CONFLICT',
-      `stored lists require this version of MidoNet on all hosts; upgrade ${hosts} first`,
-    )
   // A mistyped name must not create a list that no container reads.
   const mayCreate = operation === 'set' && jobOfNetwork(name) === undefined
   const before = mayCreate ? draft.get('policyList', name) : requireList(draft, name)
@@ -155,11 +148,6 @@ function entriesAfter(before: readonly string[], { operation, name, entries }: L
 /** Rejects a list that one of its users could not have. */
 function checkUsers(dependencies: StoredListDependencies, reader: Reader, list: PolicyList): void {
   const { names, defaultEgress = [] } = dependencies
-  const checkLength = (entries: readonly string[]) => {
-    const obstacle = isLongList(entries) ? findLongListObstacle(reader) : undefined
-    if (obstacle !== undefined) throw new ApiError('CONFLICT', obstacle)
-  }
-  checkLength(list.entries)
   const changed: ListReader = {
     // TypeScript cannot relate the list's type to the kind.
     get: (kind, id) => (id === list.id ? (list as never) : reader.get(kind, id)),
@@ -178,7 +166,7 @@ function checkUsers(dependencies: StoredListDependencies, reader: Reader, list: 
       const known = written.filter((word) =>
         referencesIn([word]).every((name) => changed.get('policyList', name)),
       )
-      checkLength(expandList(changed, known, direction))
+      expandList(changed, known, direction)
     } catch (error) {
       if (!(error instanceof EntryError)) throw error
       const what = `the list ${list.id} was not changed, because the ${direction} list of ${user} refers to it`

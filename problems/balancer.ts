@@ -27,7 +27,7 @@ export function flowStateText({ code, host }: FlowStateCause): string {
   const name = host === undefined ? 'this host' : `host ${host}`
   return {
     datapath: `${name} uses Open vSwitch or a kernel without BTF`,
-    version: `${name} has not been upgraded`,
+    version: `${name} is down and has not reported its datapath`,
     gateway:
       'its router has a gateway, a NAT or redirect rule on a network, or a port without static addresses',
     distant: "a member is not on one of its router's networks",

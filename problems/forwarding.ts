@@ -60,7 +60,7 @@ export const forwardingProblems = {
   'nat-ports-delayed': (share: PortShare) =>
     `${shareText(share)}, and its request for more has timed out; check its connection to the store`,
   'nat-ports-reserved': (share: PortShare & HostList) =>
-    `${shareText(share)}, and fixed ranges are reserved for ${hostsText(share)}; upgrade the agent there`,
+    `${shareText(share)}, and fixed ranges are reserved for ${hostsText(share)}; start the agent there`,
   'nat-ports-held-elsewhere': (share: PortShare & HostList) =>
     `${shareText(share)}, and the rest is allocated to ${hostsText(share)}; ${growPool}`,
   'connection-table-full': () =>

@@ -25,9 +25,15 @@ export const storeProblems = {
   'store-lease-failed': ({ reason }: Failure) =>
     `this host cannot renew its lease in etcd (${reason}), so the other hosts consider it down; ` +
     'check the health of etcd and the network to it',
-  'store-objects-ignored': ({ count, example }: { count: number; example: string }) =>
-    `this version cannot read ${count} of the objects in etcd, and ignores their latest values ` +
-    `(${example}); upgrade this host, or correct or delete those objects`,
+  'store-objects-ignored': (p: { count: number; example: string; closed: number }) =>
+    `this version cannot read ${p.count} of the objects in etcd (${p.example}), ` +
+    (p.closed === 0
+      ? 'and ignores their latest values; '
+      : `so it has closed the ports, bridges and routers that depend on them (${p.closed}); `) +
+    'upgrade this host, or correct or delete those keys with etcdctl',
+  'agent-unsupported': ({ hosts, version }: { hosts: readonly string[]; version: string }) =>
+    `the agent on ${hosts.slice(0, 10).join(', ')} is older than ${version} and cannot run beside this ` +
+    `version; upgrade all hosts to ${version} first, or stop all older agents`,
   'etcd-quota-exceeded': ({ endpoint, reason }: Failure & { endpoint: string }) =>
     `etcd at ${endpoint} has reached its quota and rejects changes (${reason}); with your own etcd, free up ` +
     'space with etcdctl compact REVISION, etcdctl defrag and etcdctl alarm disarm, or raise --quota-backend-bytes. ' +

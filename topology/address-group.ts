@@ -6,12 +6,10 @@
  *     groupedAddress { group, address: C, isMember: false }      the group has A, B and D
  *     groupedAddress { group, address: D, isMember: true }
  *
- * The list is rewritten when there are as many such objects as addresses. Short lists are always rewritten,
- * and so are all lists while an agent is running that reads only lists (host-format.ts).
+ * The list is rewritten when there are as many such objects as addresses. Short lists are always rewritten.
  */
 import { createHash } from 'node:crypto'
 import { canonicalAddress } from './cidr.ts'
-import { baseFormat, isReadByAll, readersOf } from './host-format.ts'
 import type { AddressGroup, GroupedAddress, Kind, ObjectOf } from './model.ts'
 import { referenceMark } from './references.ts'
 import { referrers } from './referrers.ts'
@@ -62,8 +60,7 @@ export function updateMembers(
   if (deltas === 0) return
   const isShort = size <= limits.short || size > addressesMax
   const isFull = deltas > Math.min(size, limits.deltas)
-  if (isShort || isFull || !isReadByAll(draft, baseFormat))
-    writeList(draft, group, deltasOf(draft, group.id))
+  if (isShort || isFull) writeList(draft, group, deltasOf(draft, group.id))
 }
 
 /** Writes a group with all its addresses. For an existing group, only the differences are written. */
@@ -82,25 +79,6 @@ export function putGroup(draft: Draft, wanted: AddressGroup): void {
   const group = { ...wanted, addresses: existing.addresses }
   draft.put('addressGroup', group)
   updateMembers(draft, group, { come: added, gone: removed })
-}
-
-/** Returns whether `host` must complete a list for an agent that reads only lists. The first capable host does that. */
-export function mustCompleteLists(reader: Reader, host: string): boolean {
-  return (
-    !isReadByAll(reader, baseFormat) &&
-    readersOf(reader, baseFormat)[0] === host &&
-    // This is checked last, because `list` is rebuilt after each change of a member.
-    reader.list('groupedAddress').length > 0
-  )
-}
-
-/** Merges the deltas of one group into its list. */
-export function completeFirstList(draft: Draft): void {
-  const [first] = draft.list('groupedAddress')
-  if (first === undefined) return
-  const group = draft.get('addressGroup', first.group)
-  if (group === undefined) draft.delete('groupedAddress', first.id)
-  else writeList(draft, group, deltasOf(draft, group.id))
 }
 
 function writeList(draft: Draft, group: AddressGroup, deltas: readonly GroupedAddress[]): void {

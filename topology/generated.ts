@@ -35,14 +35,9 @@ export function memberChains(endpoint: string) {
   return { to: `${endpoint}-to`, from: `${endpoint}-from` } as const
 }
 
-/** Returns the chain that checks the IPv6 source addresses of a member of security groups. */
-export function memberSourceChain(endpoint: string): string {
-  return `${endpoint}-source6`
-}
-
 /** Splits the id of a member's chain. A user's chain can have the same form, so the endpoint may not exist. */
 export function parseMemberChain(chain: string) {
-  for (const role of ['to', 'from', 'source6'] as const)
+  for (const role of ['to', 'from'] as const)
     if (chain.endsWith(`-${role}`)) return { endpoint: chain.slice(0, -role.length - 1), role }
   return undefined
 }

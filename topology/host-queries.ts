@@ -13,7 +13,6 @@ import type { Scope } from '../runtime/scope.ts'
 import { onStore } from '../runtime/trigger.ts'
 import { until } from '../runtime/wait.ts'
 import { errorMessage } from '../values/error.ts'
-import { queryFormat, readersOf } from './host-format.ts'
 import { hostNamer } from './host-name.ts'
 import type { ObjectOf } from './model.ts'
 import { answerLengthMax } from './schema/report.ts'
@@ -121,8 +120,7 @@ export class HostQueries {
   #findObstacle(host: string): string | undefined {
     const store = this.#store
     if (store.problem?.code === 'store-unreachable') return 'this host cannot reach the store'
-    if (store.get('hostAlive', host) === undefined) return 'its agent is down'
-    return readersOf(store, queryFormat).includes(host) ? undefined : 'it runs an earlier version'
+    return store.get('hostAlive', host) === undefined ? 'its agent is down' : undefined
   }
 
   async #pass(): Promise<void> {

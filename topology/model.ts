@@ -84,6 +84,7 @@ import {
   hostReportSchema,
   reportRequestSchema,
 } from './schema/report.ts'
+import { unreadableObjectSchema } from './schema/unreadable.ts'
 import { vtepBindingSchema, vtepPortSchema, vtepSchema, vtepStateSchema } from './schema/vtep.ts'
 
 /** A virtual Ethernet switch. */
@@ -269,6 +270,7 @@ export const schemas = {
   bgpDrain: bgpDrainSchema,
   workerLease: workerLeaseSchema,
   policyList: policyListSchema,
+  unreadableObject: unreadableObjectSchema,
 } as const
 
 /** The name of an object type. */
@@ -371,8 +373,6 @@ export type VtepState = ObjectOf<'vtepState'>
 
 /** A set of hosts with tunnels between them. */
 export type TunnelZone = ObjectOf<'tunnelZone'>
-/** The data format that a host's agent can read. */
-export type HostFormat = ObjectOf<'hostFormat'>
 /** A host's membership in a tunnel zone. */
 export type ZoneMember = ObjectOf<'zoneMember'>
 

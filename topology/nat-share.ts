@@ -38,7 +38,7 @@ export const limits = {
 export interface BlockRequest {
   readonly range: Span
   readonly count: number
-  /** Ports that are reserved for older agents, which do not request blocks. */
+  /** The equal parts of the hosts that have no reserve yet. */
   readonly avoided: readonly Span[]
 }
 

@@ -61,6 +61,7 @@ const parsers: Parsers = {
   bgpDrain: parser('bgpDrain', schemas.bgpDrain),
   workerLease: parser('workerLease', schemas.workerLease),
   policyList: parser('policyList', schemas.policyList),
+  unreadableObject: parser('unreadableObject', schemas.unreadableObject),
   natShare: parser('natShare', schemas.natShare),
 }
 

@@ -116,7 +116,8 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
     case 'tunnelZone':
     case 'healthMonitor':
     case 'policyList':
-    // An earlier version ignores the following kinds, so it may delete the objects that they refer to.
+    case 'unreadableObject':
+    // The following kinds must not prevent the deletion of the objects that they refer to.
     case 'dockerName':
     case 'poolClaim':
     case 'natShare':
@@ -320,6 +321,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
     case 'hostQuery':
     case 'hostAnswer':
     case 'policyList':
+    case 'unreadableObject':
     case 'natShare':
     case 'neutron':
     case 'bgpDrain':

@@ -38,8 +38,7 @@ const overheads = {
  */
 export function bindPort(draft: Draft, binding: Binding): Binding {
   const existing = draft.get('binding', binding.id)?.tunnelKey
-  const reusable = existing !== undefined && isTunnelKey(existing) ? existing : undefined
-  const tunnelKey = binding.tunnelKey ?? reusable ?? freeTunnelKey(draft, binding.id)
+  const tunnelKey = binding.tunnelKey ?? existing ?? freeTunnelKey(draft, binding.id)
   const bound = { ...binding, tunnelKey }
   draft.put('binding', bound)
   return bound

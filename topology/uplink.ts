@@ -4,7 +4,7 @@
  */
 
 import { createHash } from 'node:crypto'
-import type { Route, Uplink } from './model.ts'
+import type { Route } from './model.ts'
 import { releaseChains, releaseDevice } from './release.ts'
 import type { Draft } from './store/store.ts'
 
@@ -43,11 +43,6 @@ export function uplinkRoute(id: string): string {
 /** Returns whether a route was created for the uplink or tenant link that it leaves through. */
 export function isUplinkRoute({ id, port }: Route): boolean {
   return port !== undefined && id.startsWith(uplinkRoute(port))
-}
-
-/** Returns an uplink in the form that agents before host format 7 can read. */
-export function withoutEgress({ egress: _, ...uplink }: Uplink): Uplink {
-  return uplink
 }
 
 /** Removes an uplink with its port, binding, routes and chains. */

@@ -1,7 +1,6 @@
 /** The objects derived from a VTEP's bindings: a port and a VNI for each bridge. */
 import { createHash } from 'node:crypto'
 import { TopologyError } from './error.ts'
-import { baseFormat, hostsBefore } from './host-format.ts'
 import type { Vtep, VtepBinding } from './model.ts'
 import type { Draft, Reader } from './store/store.ts'
 import { freeTunnelKey, underlayMtu } from './tunnel.ts'
@@ -31,14 +30,10 @@ export function vtepName({ name, managementIp }: Vtep): string {
 
 /**
  * Creates the bridge port for a binding's switch, unless it exists.
- * @throws TopologyError if the bridge's MTU does not fit the underlay, or an agent is too old
+ * @throws TopologyError if the bridge's MTU does not fit the underlay
  */
 export function plugVtep(draft: Draft, { vtep, bridge }: VtepBinding): void {
-  const olderHosts = hostsBefore(draft, baseFormat).join(', ')
-  const problem =
-    olderHosts === ''
-      ? findMtuProblem(draft, vtep, bridge)
-      : `${olderHosts} cannot forward to a switch; upgrade these hosts first`
+  const problem = findMtuProblem(draft, vtep, bridge)
   if (problem !== undefined) throw new TopologyError('INVALID', problem)
   const id = vtepPortId(vtep, bridge)
   if (draft.get('vtepPort', id) !== undefined) return

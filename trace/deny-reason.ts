@@ -168,12 +168,10 @@ function denyReasonOfRule(reader: Reader, rule: Rule): DenyReason {
       action: action.kind === 'reject' ? 'reject' : 'drop',
       match: condition && matchOf(reader, condition),
     }
-  const role = parseMemberChain(chain)?.role
-  const isDefaultDeny = condition === undefined && role !== 'source6'
-  if (!isDefaultDeny) return { code: 'security-group-source' }
+  if (condition !== undefined) return { code: 'security-group-source' }
   const groups = endpoint.securityGroups ?? []
   if (groups.length === 0) return { code: 'security-group-missing' }
-  const isInbound = role === 'to'
+  const isInbound = parseMemberChain(chain)?.role === 'to'
   const allowed = groups.flatMap((name) => allowedBy(reader, isInbound ? name : `${name}-out`))
   return { code: 'security-group', groups, direction: isInbound ? 'inbound' : 'outbound', allowed }
 }

@@ -52,13 +52,10 @@ export function findObject<R extends Resource>(
 /** Reads Neutron objects for a translation and records the dependencies in `reads`. */
 export class Cloud {
   readonly reads = new Set<string>()
-  /** Whether all running agents can read the objects of `fullIpv6Format`. An older one would ignore them. */
-  readonly isUpgraded: boolean
   readonly #records: Records
 
-  constructor(records: Records, isUpgraded = true) {
+  constructor(records: Records) {
     this.#records = records
-    this.isUpgraded = isUpgraded
   }
 
   has(resource: Resource, id: string): boolean {

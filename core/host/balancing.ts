@@ -3,27 +3,15 @@ import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
 import { isStoreOutage } from '../../topology/error.ts'
-import { balancingFormat, isReadByAll } from '../../topology/host-format.ts'
 import type { Host } from '../../topology/model.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
 
 const limits = { retryMs: 1_000 } as const
 
-const relevantKinds: ReadonlySet<string> = new Set(['host', 'hostAlive', 'hostFormat'])
-
-/** Returns this host's record if it must change. Earlier versions cannot read one with the field. */
-export function changedRecord(reader: Reader, id: string, balances: boolean): Host | undefined {
+/** Returns this host's record if it must change. */
+function changedRecord(reader: Reader, id: string, balances: boolean): Host | undefined {
   const record = reader.get('host', id)
-  if (record === undefined) return undefined
-  const hosts = reader.list('host')
-  // A stopped agent may have any version, unless it has written the field.
-  const isReadable =
-    isReadByAll(reader, balancingFormat) &&
-    hosts.every((host) => (host.balances ?? reader.get('hostAlive', host.id)) !== undefined)
-  const { balances: written, ...plain } = record
-  if (hosts.length > 1 && isReadable)
-    return written === balances ? undefined : { ...plain, balances }
-  return written === undefined ? undefined : plain
+  return record === undefined || record.balances === balances ? undefined : { ...record, balances }
 }
 
 /** Keeps the field up to date. `balances` returns undefined until the datapath is open. */
@@ -35,7 +23,7 @@ export function announceBalancing(
 ): void {
   scope.loop({
     name: 'host-balancing',
-    triggers: [onStore(store, ({ kind }) => relevantKinds.has(kind))],
+    triggers: [onStore(store, ({ kind, id }) => kind === 'host' && id === hostId)],
     retry: { firstMs: limits.retryMs, mostMs: limits.retryMs },
     async pass() {
       const value = balances()

@@ -13,8 +13,7 @@ import { marked, referrers } from '../../topology/referrers.ts'
 import { zoneMemberId } from '../../topology/schema/host.ts'
 import type { Change, Draft, Store } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
-import { isTunnelKey, tunnelKeysLike } from '../../topology/tunnel-key.ts'
-import { serveEarlierAgents } from './earlier-agents.ts'
+import { tunnelKeysLike } from '../../topology/tunnel-key.ts'
 import { defaultZone, joinDefaultZone, type Translation } from './underlay.ts'
 
 /** Returns true for the interfaces that the agent or Docker creates. They are transient and never carry tunnels. */
@@ -174,7 +173,6 @@ export async function followHost(
       return idleMs
     },
   })
-  serveEarlierAgents(scope, store, hostId)
 }
 
 function affectsRecord(event: HostEvent): boolean {
@@ -188,13 +186,9 @@ export function thisHost(id: string, links: HostLinks): Host {
   return { id, name: hostname(), interfaces: interfacesOf(links) }
 }
 
-/**
- * Returns true if the binding's tunnel key is usable. A key from an earlier version may have the flood bit
- * set, or differ from the key of another local port only in its flag bits.
- */
+/** Returns whether a binding has a tunnel key that differs from the others in more than its action bits. */
 function hasKey({ tunnelKey }: Binding, others: ReadonlySet<number>): boolean {
-  if (tunnelKey === undefined || !isTunnelKey(tunnelKey)) return false
-  return !tunnelKeysLike(tunnelKey).some((like) => others.has(like))
+  return tunnelKey !== undefined && !tunnelKeysLike(tunnelKey).some((like) => others.has(like))
 }
 
 function keyless({ tunnelKey: _key, ...binding }: Binding): Binding {

@@ -4,16 +4,18 @@
  *
  * The part grows from the objects of this host along references, in both directions. It does not grow from a shared
  * object, such as a host or a chain, to its other users.
+ *
+ * The worker gets a device that depends on an unreadable object in the state down (topology/unreadable.ts).
  */
 import type { Kind } from '../../topology/model.ts'
 import { type Reference, referenceMark, referencesOf } from '../../topology/references.ts'
 import type { Change, Entry, Reader } from '../../topology/store/store.ts'
+import { ClosedDevices } from '../../topology/unreadable.ts'
 
 /** The kinds of which every host needs all objects. Any host may have to act for a switch, a peer or a monitor. */
 const commonKinds: readonly Kind[] = [
   'host',
   'hostAlive',
-  'hostFormat',
   'tunnelZone',
   'zoneMember',
   'natShare',
@@ -58,17 +60,20 @@ export class Reach {
   readonly #reader: Reader
   readonly #host: string
   #known = new Map<Kind, Set<string>>()
+  #closed: ClosedDevices
   /** Whether the worker may have objects that it does not need any more. */
   mayShrink = false
 
   constructor(reader: Reader, host: string) {
     this.#reader = reader
     this.#host = host
+    this.#closed = new ClosedDevices(reader)
   }
 
   /** Starts again, for a new worker. */
   restart(): readonly Change[] {
     this.#known = new Map()
+    this.#closed = new ClosedDevices(this.#reader)
     this.mayShrink = false
     const added: Change[] = []
     for (const kind of kindsForwarded)
@@ -81,12 +86,13 @@ export class Reach {
         const entry = entryOf(kind, value)
         if (this.#mattersAlone(entry)) this.#add(entry, added)
       }
-    return added
+    return this.#close(added)
   }
 
   /** Follows a commit, which the reader already has. */
   follow(changes: readonly Change[]): readonly Change[] {
     const forwarded = changes.filter(({ kind }) => kindsForwarded.has(kind))
+    forwarded.push(...this.#switched(forwarded))
     const result = forwarded.filter((change) => this.#has(change))
     for (const { kind, id, value } of result) {
       if (value !== undefined) continue
@@ -100,7 +106,7 @@ export class Reach {
       if (isKnown || this.#isRoot(entry) || this.#isAttached(entry)) this.#grow(entry, result)
       else if (this.#mattersAlone(entry)) this.#add(entry, result)
     }
-    return result
+    return this.#close(result)
   }
 
   /** Adds a port with all that it can reach, for a trace. */
@@ -109,7 +115,7 @@ export class Reach {
     const added: Change[] = []
     if (value !== undefined) this.#grow(entryOf('port', value), added)
     this.mayShrink ||= added.length > 0
-    return added
+    return this.#close(added)
   }
 
   /** Removes the objects that have become unreachable. */
@@ -122,6 +128,27 @@ export class Reach {
           // TypeScript cannot relate the value's type to the kind.
           changes.push({ kind, id, value: undefined, before: this.#reader.get(kind, id) } as Change)
     return changes
+  }
+
+  /** Returns a change for each further device that a commit has closed or opened. */
+  #switched(changes: readonly Change[]): readonly Change[] {
+    const before = this.#closed
+    const closed = new ClosedDevices(this.#reader)
+    this.#closed = closed
+    return [...before.all, ...closed.all]
+      .filter(({ kind, id }) => before.has(kind, id) !== closed.has(kind, id))
+      .filter(({ kind, id }) => !changes.some((change) => change.kind === kind && change.id === id))
+      .flatMap(({ kind, id }) => {
+        const value = this.#reader.get(kind, id)
+        return value === undefined ? [] : ({ kind, id, value, before: value } as Change)
+      })
+  }
+
+  #close(changes: readonly Change[]): readonly Change[] {
+    return changes.map((change) => {
+      const value = change.value && this.#closed.apply(change.kind, change.value)
+      return value === change.value ? change : ({ ...change, value } as Change)
+    })
   }
 
   #has({ kind, id }: Pick<Reference, 'kind' | 'id'>): boolean {

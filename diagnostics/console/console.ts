@@ -131,7 +131,7 @@ export class Console {
     const { previewChange } = await import('./preview.js')
     const reports = await this.#reports.collect()
     const { inventory, traffic } = this.#current(reports)
-    const { talks, isPartial } = previewedConnections(inventory, traffic.all, reports)
+    const { talks, isPartial } = previewedConnections(inventory, traffic.all)
     const preview = await previewChange(store, names, talks, operations)
     return { ...preview, isPartial: preview.isPartial || isPartial }
   }

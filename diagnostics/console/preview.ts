@@ -3,13 +3,12 @@
  * simulated before and after the change, on a copy of the topology in which all ports are local.
  */
 import { setImmediate } from 'node:timers/promises'
-import type { Preview } from '../../api/console-view.ts'
+import type { ConnectionSummary, Preview } from '../../api/console-view.ts'
 import { applyOperations, type Operation } from '../../api/operation.ts'
 import { type RoundTrip, traceRoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { Names } from '../../names/names.ts'
 import { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { type Endpoint, kinds } from '../../topology/model.ts'
-import type { ConnectionSummary } from '../../topology/schema/report.ts'
 import { Overlay } from '../../topology/store/draft.ts'
 import { Objects } from '../../topology/store/objects.ts'
 import type { Change, Reader } from '../../topology/store/store.ts'

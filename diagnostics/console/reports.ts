@@ -4,21 +4,12 @@
  * needs a listening port or a certificate.
  */
 import { isDeepStrictEqual } from 'node:util'
-import type { Flow } from '../../api/inspect-view.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
 import { until } from '../../runtime/wait.ts'
-import {
-  baseFormat,
-  flowDecisionFormat,
-  isReadByAll,
-  readersOf,
-  reportedTrafficFormat,
-} from '../../topology/host-format.ts'
 import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
-import { isPreviewed, summaryOf } from './traffic.ts'
 
 const limits = {
   checkMs: 500,
@@ -73,7 +64,7 @@ export class Reports {
     const isMissing = (id: string) => id !== this.#host && store.get('hostReport', id) === undefined
     this.#request()
     const { clock, signal } = this.#scope
-    const isComplete = () => !readersOf(store, baseFormat).some(isMissing)
+    const isComplete = () => !store.list('hostAlive').some(({ id }) => isMissing(id))
     await until(store, isComplete, { withinMs: limits.waitMs, clock, signal })
     this.#own = undefined
     return this.collect()
@@ -108,40 +99,24 @@ export class Reports {
       if (stored !== undefined) await store.transact((draft) => draft.delete('hostReport', id))
       return
     }
-    // An older agent rejects a report that has the field `traffic`, so that field is removed without delay.
-    const hasTraffic = isReadByAll(store, reportedTrafficFormat)
-    const isReadable = stored !== undefined && (hasTraffic || stored.traffic === undefined)
-    if (isReadable && nowMs < this.#nextWriteMs) return
-    const full = truncate(await this.#ownReport(), hasTraffic)
-    const report = isReadByAll(store, flowDecisionFormat) ? full : withoutDecisions(full)
+    if (stored !== undefined && nowMs < this.#nextWriteMs) return
+    const report = truncate(await this.#ownReport())
     if (isDeepStrictEqual(report, stored)) return
     this.#nextWriteMs = nowMs + (1000 * JSON.stringify(report).length * hosts) / limits.rate
     await store.transact((draft) => draft.put('hostReport', report))
   }
 }
 
-function truncate({ traffic, ...report }: HostReport, hasTraffic: boolean): HostReport {
-  const { allowed = [], isComplete = false } = traffic ?? {}
+function truncate(report: HostReport): HostReport {
+  const { allowed, isComplete } = report.traffic
   const fits =
     allowed.length <= reportLimits.allowed && report.refused.length <= reportLimits.refused
-  const latest = allowed.slice(0, reportLimits.allowed)
   return {
     ...report,
-    ...(hasTraffic
-      ? { traffic: { allowed: latest, isComplete: isComplete && fits } }
-      : { talks: latest.filter(isPreviewed).map(summaryOf), hasMoreTalks: !(isComplete && fits) }),
+    traffic: { allowed: allowed.slice(0, reportLimits.allowed), isComplete: isComplete && fits },
     problems: report.problems.slice(0, reportLimits.problems),
     tunnels: report.tunnels.slice(0, reportLimits.tunnels),
     sessions: report.sessions.slice(0, reportLimits.sessions),
     refused: report.refused.slice(0, reportLimits.refused),
-  }
-}
-
-function withoutDecisions({ refused, traffic, ...report }: HostReport): HostReport {
-  const strip = <Line extends Flow>({ causeCode, deniedBy, allowingEntries, ...line }: Line) => line
-  return {
-    ...report,
-    refused: refused.map(strip),
-    ...(traffic && { traffic: { ...traffic, allowed: traffic.allowed.map(strip) } }),
   }
 }

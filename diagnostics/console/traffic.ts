@@ -1,7 +1,8 @@
 /** The traffic in the reports of all hosts. */
+import type { ConnectionSummary } from '../../api/console-view.ts'
 import type { Flow, RecentConnections } from '../../api/inspect-view.ts'
 import { hostNamer } from '../../topology/host-name.ts'
-import type { ConnectionSummary, HostReport } from '../../topology/schema/report.ts'
+import type { HostReport } from '../../topology/schema/report.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { isMerged } from '../../traffic/history/merged.ts'
 import { combineFlows, publishedVips } from '../inspect/connections.ts'
@@ -19,26 +20,26 @@ export function trafficOf(
   const nameOf = hostNamer(reader)
   const flows = [...reports.values()].map(({ id, refused, traffic }) => ({
     host: nameOf(id),
-    flows: [...refused, ...(traffic?.allowed ?? [])],
+    flows: [...refused, ...traffic.allowed],
   }))
   const hosts = new Set([...reader.list('hostAlive').map(({ id }) => id), ...reports.keys()])
   return {
     connections: combineFlows(inventory, flows),
     incompleteHosts: [...hosts]
-      .filter((id) => reports.get(id)?.traffic?.isComplete !== true)
+      .filter((id) => reports.get(id)?.traffic.isComplete !== true)
       .map(nameOf)
       .sort(),
   }
 }
 
 /** Returns whether a preview checks a flow. */
-export function isPreviewed({ src, dst, protocol, last }: Flow): boolean {
+function isPreviewed({ src, dst, protocol, last }: Flow): boolean {
   const isRecent = Date.now() - Date.parse(last) < previewedMs
   return isRecent && src !== '' && dst !== '' && (protocol === 'tcp' || protocol === 'udp')
 }
 
 /** Drops the fields of a flow that a preview does not read. */
-export function summaryOf({ src, dst, protocol, port }: ConnectionSummary): ConnectionSummary {
+function summaryOf({ src, dst, protocol, port }: ConnectionSummary): ConnectionSummary {
   return { src, dst, protocol, port }
 }
 
@@ -46,7 +47,6 @@ export function summaryOf({ src, dst, protocol, port }: ConnectionSummary): Conn
 export function previewedConnections(
   { containers, balancers }: ClusterInventory,
   { connections, incompleteHosts }: ReturnType<typeof trafficOf>,
-  reports: ReadonlyMap<string, HostReport>,
 ): { readonly talks: readonly ConnectionSummary[]; readonly isPartial: boolean } {
   // The address of a removed container may belong to another one now.
   const recent = connections.filter(
@@ -59,8 +59,7 @@ export function previewedConnections(
       .flatMap((balancer) => publishedVips(balancer, connection))
       .map((vip) => ({ ...connection, dst: vip.address, port: vip.port || connection.port })),
   )
-  const reported = [...reports.values()].flatMap(({ talks }) => talks)
-  const all = [...recent, ...viaVips, ...reported].map(summaryOf)
+  const all = [...recent, ...viaVips].map(summaryOf)
   // The simulation ends at the uplink, so it misses the second leg of a connection to a published port.
   const ownersOf = ownerFinder(containers)
   const hasSecondLeg = recent.some(

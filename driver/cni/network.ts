@@ -8,7 +8,6 @@ import { createHash } from 'node:crypto'
 import { networkOptionNames } from '../../names/option-names.ts'
 import { formatIp, networkOf, parseCidr, parseIp } from '../../packet/address.ts'
 import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
-import { isReadByAll, policyFormat } from '../../topology/host-format.ts'
 import { releaseAddress, releasePool, requestAddress, requestPool } from '../../topology/ipam.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { referenceMark } from '../../topology/references.ts'
@@ -86,8 +85,7 @@ export function createAttachment(draft: Draft, plan: AttachmentPlan): Endpoint {
   draft.put('endpoint', { ...endpoint, cni })
   const named = { id, host: plan.host, names: [...plan.requested.names] }
   if (plan.request.names !== undefined) putNames(draft, named)
-  else if (named.names.length > 0 && isReadByAll(draft, policyFormat))
-    putNames(draft, { ...named, withoutDns: true })
+  else if (named.names.length > 0) putNames(draft, { ...named, withoutDns: true })
   return { ...endpoint, cni }
 }
 

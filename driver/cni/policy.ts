@@ -61,7 +61,7 @@ export function checkDefaultPolicy(reader: Reader, config: CniConfig): void {
     throw new CniError('invalidConfig', groupsWithPolicy)
   const network = { gatewayMode: 'virtual', internal: config.internal, options: {} } as const
   const sources = { policy, securityGroups: config.securityGroups }
-  checkPolicy(reader, resolvePolicy(reader, sources, network).policy ?? {}, network)
+  checkPolicy(resolvePolicy(reader, sources, network).policy ?? {}, network)
   usesDnsProxy(config, sources, config.subnet !== undefined)
 }
 

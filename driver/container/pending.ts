@@ -98,7 +98,7 @@ export class PendingEndpoints {
   #concerns({ kind, id, value, before }: Change): boolean {
     if (kind === 'chain' && isHoldChain(id)) return value !== undefined
     const isNamed = kind === 'chain' && (value ?? before)?.name !== undefined
-    if (!isNamed && kind !== 'policyList' && kind !== 'hostFormat') return false
+    if (!isNamed && kind !== 'policyList') return false
     return [...this.#outcomes.values()].some(({ awaits }) => awaits === 'topology')
   }
 

@@ -137,7 +137,7 @@ export class EngineDns {
       )
   }
 
-  /** Finds the containers that an earlier version has admitted, or that have left their other networks. */
+  /** Finds the containers that were admitted without this check, as when they have left their other networks. */
   async #findLeaks(): Promise<void> {
     const { store, docker, containers } = this.#dependencies
     const confined = (docker.containers ?? []).filter(

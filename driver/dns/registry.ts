@@ -5,7 +5,6 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import { addressOf } from '../../topology/cidr.ts'
-import { isReadByAll, serviceFormat } from '../../topology/host-format.ts'
 import type { DeadHosts } from '../../topology/liveness.ts'
 import type { DockerName, Endpoint, Network } from '../../topology/model.ts'
 import { deviceMark } from '../../topology/references.ts'
@@ -123,8 +122,7 @@ export function affectsNames({ store, host }: HostContext, change: Change): bool
     return value === undefined
       ? before !== undefined && isNear(before)
       : !!value.policy && isNear(value)
-  if (kind !== 'dockerName')
-    return ['network', 'loadBalancer', 'balancerPool', 'hostFormat'].includes(kind)
+  if (kind !== 'dockerName') return ['network', 'loadBalancer', 'balancerPool'].includes(kind)
   // The deletion of an endpoint or a network is a change of its own.
   const endpoint = store.get('endpoint', id)
   if (endpoint !== undefined) return isNear(endpoint)
@@ -165,9 +163,9 @@ function withServiceAliases(
   return [...new Set([...names, ...(vip?.names ?? [])])]
 }
 
-/** Returns the field that shows a container's service to the other hosts, if there are any and they can read it. */
+/** Returns the field that shows a container's service to the other hosts, if there are any. */
 function serviceField(reader: Reader, service: Service | undefined): Pick<DockerName, 'service'> {
-  const isShared = reader.list('host').length > 1 && isReadByAll(reader, serviceFormat)
+  const isShared = reader.list('host').length > 1
   return service !== undefined && isShared ? { service } : {}
 }
 
@@ -241,7 +239,7 @@ export async function writeNames(
     for (const { id, network } of container.endpoints)
       if (!needsAliases(network, id) && store.get('endpoint', id)?.host === host)
         want(id, [container.name], readListed(container).service)
-  // An earlier version may have deleted an object without deleting its names.
+  // Names do not reference their object, so they can outlast it, as after a restore.
   const orphaned = store
     .list('dockerName')
     .filter((name) => name.host === host && !isNamed(store, name.id))

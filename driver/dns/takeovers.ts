@@ -11,7 +11,6 @@ import type { Clock } from '../../runtime/clock.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore } from '../../runtime/trigger.ts'
-import { isReadByAll, takeoverFormat } from '../../topology/host-format.ts'
 import { hostNamer } from '../../topology/host-name.ts'
 import type { DeadHosts } from '../../topology/liveness.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
@@ -72,9 +71,7 @@ export class Takeovers {
     for (const network of attachableNetworks(this.#state)) {
       const stored = store.get('dockerName', network.id)?.takeovers ?? []
       if (stored.length + dead.length === 0) continue
-      const takeovers = isReadByAll(store, takeoverFormat)
-        ? this.#plan(network, stored, settled)
-        : []
+      const takeovers = this.#plan(network, stored, settled)
       if (isDeepStrictEqual(takeovers, stored)) continue
       await store.transact((draft) => {
         const current = draft.get('dockerName', network.id)

@@ -1,4 +1,4 @@
-/** The loops that keep this host's compiled policies in step with its addresses, the networks and this version. */
+/** The loops that keep this host's compiled policies in step with its addresses and the networks. */
 
 import { isDeepStrictEqual } from 'node:util'
 import type { HostEvent } from '../../datapath/link.ts'
@@ -51,10 +51,10 @@ function affectsPeers({ kind, id }: Change): boolean {
 }
 
 /**
- * Compiles the lists of this host's containers with several networks again. An earlier version may have compiled them,
- * or another host, which has changed a stored list before it has seen the container join its second network.
+ * Compiles the lists of this host's containers with several networks again. Another host may have compiled them for a
+ * changed stored list before it has seen the container join its second network.
  */
-export function upgradeLists(
+export function followSharedLists(
   scope: Scope,
   { store, host }: Pick<DriverState, 'store' | 'host'>,
 ): void {
@@ -70,7 +70,7 @@ export function upgradeLists(
     !isDeepStrictEqual(value.policy, before.policy) &&
     siblingsOf(store, value).length > 0
   scope.loop({
-    name: 'policy-list-upgrade',
+    name: 'policy-shared-lists',
     triggers: [onStore(store, isExpanded)],
     retry: limits.retry,
     async pass() {

@@ -10,7 +10,6 @@ import type { DefaultGap } from '../../problems/stored-list.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
-import { isReadByAll, storedListFormat } from '../../topology/host-format.ts'
 import type { Endpoint, PolicyList } from '../../topology/model.ts'
 import { EntryError } from '../../topology/policy/entry.ts'
 import { allowsAllEgress } from '../../topology/policy/in-force.ts'
@@ -37,8 +36,7 @@ export function followStoredLists(scope: Scope, state: State, names: Names): voi
   const { store, host } = state
   const isRelevant = ({ kind, value }: Change) =>
     kind === 'policyList' ||
-    (kind === 'endpoint' && value?.host === host && isOutdated(store, value)) ||
-    (kind === 'hostFormat' && changedDefaults(store, state).length > 0)
+    (kind === 'endpoint' && value?.host === host && isOutdated(store, value))
   let progressMs = -Infinity
   let waitingSinceMs: number | undefined
   const noteProgress = ({ kind, value, before }: Change) => {
@@ -71,13 +69,12 @@ export function followStoredLists(scope: Scope, state: State, names: Names): voi
 /** Returns the lists whose record of this host is wrong, corrected. It keeps other hosts from deleting a default. */
 function changedDefaults(reader: Reader, { host, defaultEgress }: State): readonly PolicyList[] {
   const used = referencesIn(defaultEgress)
-  const changed = reader.list('policyList').flatMap(({ defaultOf = [], ...list }) => {
+  return reader.list('policyList').flatMap(({ defaultOf = [], ...list }) => {
     const isUsed = used.includes(list.id)
     if (isUsed === defaultOf.includes(host)) return []
     const hosts = isUsed ? [...defaultOf, host] : defaultOf.filter((id) => id !== host)
     return { ...list, ...(hosts.length > 0 && { defaultOf: hosts }) }
   })
-  return changed.length > 0 && isReadByAll(reader, storedListFormat) ? changed : []
 }
 
 function findProblems({ store, host, defaultEgress }: State, names: Names): readonly Problem[] {

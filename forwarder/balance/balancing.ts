@@ -38,15 +38,7 @@ export const limits = {
 const relevantKinds: ReadonlySet<Change['kind']> = new Set([
   ...placementKinds,
   ...(['loadBalancer', 'vip', 'balancerPool', 'poolMember'] as const),
-  ...([
-    'bridge',
-    'portGroup',
-    'uplink',
-    'endpoint',
-    'vtepPort',
-    'hostAlive',
-    'hostFormat',
-  ] as const),
+  ...(['bridge', 'portGroup', 'uplink', 'endpoint', 'vtepPort', 'hostAlive'] as const),
 ])
 
 /** The dependencies of balancing. */

@@ -5,7 +5,6 @@ import { balancersOf } from '../../simulator/balancer/addresses.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { Filtered, VirtualRouter, VirtualRouterPort } from '../../simulator/device/device.ts'
 import { summaryOf } from '../../simulator/port/tracked.ts'
-import { balancingFormat } from '../../topology/host-format.ts'
 import type { Host } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import { addressIn, linkTo } from './location.ts'
@@ -38,16 +37,15 @@ export class BalancerPlacement {
     if (this.#topology.natShares.isAlone) return undefined
     for (const host of this.#hosts.values()) {
       if (host.balances === false) return { code: 'datapath', host: host.name }
-      if (!this.#isUpgraded(host)) return { code: 'version', host: host.name }
+      if (this.#isUnknown(host)) return { code: 'version', host: host.name }
     }
     if (![...router.ports].every((port) => this.#hasFixedEntries(port))) return { code: 'gateway' }
     return hasDistantMembers(router) ? { code: 'distant' } : undefined
   }
 
   /** A host that has just joined has not opened its datapath yet, and must not switch the others back and forth. */
-  #isUpgraded({ id, balances }: Host): boolean {
-    const { peers } = this.#topology
-    return balances ?? (peers.isAlive(id) && peers.reads(id, balancingFormat))
+  #isUnknown({ id, balances }: Host): boolean {
+    return balances === undefined && !this.#topology.peers.isAlive(id)
   }
 
   /** Returns whether all packets of a sender behind a port reach the router on one known host. */

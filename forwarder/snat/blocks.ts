@@ -7,7 +7,6 @@ import type { VirtualTopology } from '../../simulator/compile/virtual-topology.t
 import type { HeldPorts } from '../../simulator/state/snat-ports.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
-import { natShareFormat } from '../../topology/host-format.ts'
 import { chooseBlocks } from '../../topology/nat-share.ts'
 import { countPorts } from '../../topology/port-span.ts'
 import type { Sharing } from '../sharing.ts'
@@ -153,7 +152,7 @@ export class NatBlocks {
     const { natShares, peers, host } = this.#topology
     if (natShares.isAlone) return 'alone'
     if (this.#renewals !== undefined) return 'taking'
-    if (!peers.reads(host, natShareFormat)) return 'unknown'
+    if (!peers.isAlive(host)) return 'unknown'
     return this.#isExpecting() ? 'discovering' : 'new'
   }
 

@@ -112,7 +112,7 @@ export function desiredState(store: Reader, host: string): DesiredState {
 
 /** Returns the part of the desired state that belongs to a stored uplink. It reuses `known` if that is current. */
 export function desiredRouter(store: Reader, stored: Uplink, known?: DesiredUplink): DesiredRouter {
-  const found = describeUplink(store, stored, currentModes(store, stored) ?? noRoutedAddresses)
+  const found = describeUplink(store, stored, currentModes(stored) ?? noRoutedAddresses)
   const uplink = known !== undefined && isDeepStrictEqual(found, known) ? known : found
   const portMappings: DesiredPortMapping[] = []
   const cache = mappingsThrough(uplink)

@@ -1,7 +1,6 @@
 /** Address, route and MTU selection that uplinks and tenant links share. */
 import { createHash } from 'node:crypto'
 import { type Cidr, formatIp, networkOf, overlaps } from '../../packet/address.ts'
-import { isReadByAll, sharedLinkAddressFormat } from '../../topology/host-format.ts'
 import type { Network, Port, Uplink } from '../../topology/model.ts'
 import { routerPortMark } from '../../topology/references.ts'
 import { marked } from '../../topology/referrers.ts'
@@ -73,9 +72,8 @@ export function findNetwork(
   link: NewLink,
   taken: readonly Cidr[],
 ): number | undefined {
-  const mayShare = isReadByAll(reader, sharedLinkAddressFormat)
   const isInTheWay = ({ id }: Port) => {
-    const other = mayShare ? reader.get('uplink', id) : undefined
+    const other = reader.get('uplink', id)
     return other === undefined || other.host === link.host || link.routers.includes(other.router)
   }
   const base = networkOf(toCidr('169.254.0.0/16'))

@@ -3,24 +3,21 @@
  * the host's interface, routes and port mappings for it. The result may include routers that need no work.
  */
 
-import { egressFormat, isReadByAll } from '../../topology/host-format.ts'
 import type { Endpoint, Network, Port, Route, Rule, Uplink } from '../../topology/model.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Entry, Reader } from '../../topology/store/store.ts'
 import { isUplinkRoute, uplinkChains } from '../../topology/uplink.ts'
 import { uplinksSharingLink } from './addressing.ts'
-import { currentModes, routersWithUnreadableUplinks } from './egress.ts'
+import { currentModes } from './egress.ts'
 import {
   attachedNetworks,
   isServed,
   routesOf,
   servedNetworks,
   subnetsOf,
-  uplinksOfHost,
   uplinksOfRouter,
 } from './link.ts'
 import { hasNextHop, routersOverlapping } from './routed-subnet.ts'
-import { tenantsWithOutdatedIpv6 } from './tenant.ts'
 import { routersOfBridge } from './usage.ts'
 
 type Routers = readonly (string | undefined)[]
@@ -77,7 +74,6 @@ class Impact {
       return this.#withProvider(this.#reader.get('loadBalancer', value.loadBalancer)?.router)
     if (kind === 'binding' && value.host === this.#host) return this.#ofBinding(id)
     if (kind === 'vtepBinding') return this.#ofBridge(value.bridge)
-    if (kind === 'hostAlive' || kind === 'hostFormat') return this.#ofAgents()
     return []
   }
 
@@ -93,8 +89,7 @@ class Impact {
     if (publications.length > 0 || owner !== host) return [router, provider]
     // The host has a route to each local container of a shared router, and to containers with individual modes.
     const uplinks = uplinksOfRouter(this.#reader, router)
-    const hasOverrides = (uplink: Uplink) =>
-      currentModes(this.#reader, uplink)?.overrides.length !== 0
+    const hasOverrides = (uplink: Uplink) => currentModes(uplink)?.overrides.length !== 0
     return uplinks.length !== 1 || uplinks.some(hasOverrides) ? [router] : []
   }
 
@@ -154,10 +149,7 @@ class Impact {
     const port = id === undefined ? undefined : this.#reader.get('port', id)
     if (port?.kind !== 'router') return []
     const uplink = this.#reader.get('uplink', port.id)
-    if (uplink === undefined) return [port.router]
-    if (uplink.host !== this.#host) return []
-    // Without `egress`, the rules are the record of the egress modes.
-    return uplink.egress === undefined ? this.#withNeighbours(port.router) : [port.router]
+    return uplink === undefined || uplink.host === this.#host ? [port.router] : []
   }
 
   #ofUplink(uplink: Uplink, isWhole: boolean): Routers {
@@ -166,22 +158,8 @@ class Impact {
       const twins = uplinksSharingLink(this.#reader, uplink).map((other) => other.router)
       return [...this.#withNeighbours(router), ...twins]
     }
-    if (isWhole) return this.#withNeighbours(router)
     // An update of another host's uplink changes only its egress modes.
-    return isReadByAll(this.#reader, egressFormat) ? [] : [router]
-  }
-
-  /** The running agents decide whether egress modes can be stored, and whether tenant links have IPv6. */
-  #ofAgents(): Routers {
-    if (!this.#isFirst('agents')) return []
-    return [...this.#withOutdatedEgress(), ...tenantsWithOutdatedIpv6(this.#reader)]
-  }
-
-  #withOutdatedEgress(): Routers {
-    if (!isReadByAll(this.#reader, egressFormat)) return routersWithUnreadableUplinks(this.#reader)
-    return uplinksOfHost(this.#reader, this.#host).flatMap(({ router, egress }) =>
-      egress === undefined ? router : [],
-    )
+    return isWhole ? this.#withNeighbours(router) : []
   }
 
   #withProvider(router: string | undefined): Routers {

@@ -68,7 +68,7 @@ function inTenantSubnets(reader: Reader, { router, host }: Uplink): readonly str
   const distinct = [...new Set(tenantSubnets)]
   return [...routersOverlapping(reader, distinct)]
     .flatMap((other) => uplinkOn(reader, host, other) ?? [])
-    .flatMap((uplink) => currentModes(reader, uplink) ?? [])
+    .flatMap((uplink) => currentModes(uplink) ?? [])
     .flatMap(({ subnets, overrides }) => [
       ...subnets,
       ...overrides.filter(({ mode }) => mode === 'routed').map(({ address }) => hostCidr(address)),

@@ -5,9 +5,8 @@
  * directions. A subnet that overlaps one of another router, or a route of the host, uses `nat` to the
  * uplink's address.
  *
- * The mode of a subnet changes when an overlap appears or disappears, and after an upgrade from a version
- * that had only NAT. Running containers keep their mode, because a switch would break their connections.
- * egress.ts stores the result.
+ * The mode of a subnet changes when an overlap appears or disappears. Running containers keep their mode, because a
+ * switch would break their connections. egress.ts stores the result.
  */
 
 import { isDeepStrictEqual } from 'node:util'
@@ -136,7 +135,7 @@ export function planRouted(
   const subnets = unsharedSubnets(reader, uplink.host, uplink.router).filter(
     (subnet) => !foreign.has(subnet),
   )
-  const before = currentModes(reader, uplink)
+  const before = currentModes(uplink)
   // A new uplink has no running endpoints whose mode must be preserved.
   if (before === undefined) return { subnets, overrides: [] }
   if (before.overrides.length === 0 && isDeepStrictEqual([...before.subnets].sort(), subnets))

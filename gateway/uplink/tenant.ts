@@ -6,7 +6,6 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { type Cidr, formatIp } from '../../packet/address.ts'
-import { fullIpv6Format, isReadByAll } from '../../topology/host-format.ts'
 import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
@@ -75,17 +74,6 @@ export function linkedTenants(reader: Reader, provider: string): readonly string
   })
 }
 
-/** Returns the dual-stack tenants whose link must gain or lose IPv6 to suit the running agents. */
-export function tenantsWithOutdatedIpv6(reader: Reader): readonly string[] {
-  const isReadable = isReadByAll(reader, fullIpv6Format)
-  return reader.list('network').flatMap((network) => {
-    const { router, provider } = network
-    if (router === undefined || provider === undefined || !hasGateway6(network)) return []
-    const hasIpv6 = tenantPortOf(reader, router)?.addresses6 !== undefined
-    return hasIpv6 === isReadable ? [] : router
-  })
-}
-
 /** Returns whether a router has a link that is no longer needed or connects to the wrong provider. */
 function isStale(reader: Reader, router: string, networks: readonly Network[]): boolean {
   if (tenantPortOf(reader, router) === undefined) return false
@@ -110,9 +98,7 @@ function describe(reader: Reader, router: string): NatLink | undefined {
   if (port === undefined || inside === undefined) return undefined
   const portMappings = tenantPortMappingsOf(reader, router)
   const ends = { inside, outside: providerAddressOf(port) }
-  // Every host writes the link, and an agent of an earlier version would remove the rules for IPv6.
-  const hasIpv6 =
-    tenantNetworks(reader, router).some(hasGateway6) && isReadByAll(reader, fullIpv6Format)
+  const hasIpv6 = tenantNetworks(reader, router).some(hasGateway6)
   return { id: port.id, ...ends, portMappings, link6: hasIpv6 ? derived6(ends) : undefined }
 }
 

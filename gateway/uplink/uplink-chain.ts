@@ -54,7 +54,7 @@ export function completeRules(draft: Draft, link: NatLink): void {
 }
 
 function wantedRules(link: NatLink): readonly Rule[] {
-  // Every host writes a tenant link's rules, and agents of earlier versions would revert another port range.
+  // Every host writes a tenant link's rules, so another port range there needs a new host format.
   const sourcePorts = link.routed === undefined ? undefined : allPorts
   return [
     ...uplinkRules(link, link.portMappings, sourcePorts),

@@ -10,7 +10,7 @@ import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../packet/extract
 import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
 import type { Condition, Rule, RuleAction } from '../../topology/model.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
-import { type EndpointEgress, egressRuleNames, type RoutedAddresses } from './egress.ts'
+import type { EndpointEgress, RoutedAddresses } from './egress.ts'
 import type { LinkPortMapping } from './port-mapping.ts'
 import type { RoutedSubnet } from './routed-subnet.ts'
 
@@ -101,7 +101,7 @@ export function routedRules(
       ),
     ),
     ...subnets.flatMap((subnet, at) =>
-      pass(`${egressRuleNames.subnet}-${textOf(subnet)}`, positions.subnet + at, subnet),
+      pass(`subnet-${textOf(subnet)}`, positions.subnet + at, subnet),
     ),
     ...overrides.flatMap((override, at) => {
       if (override.mode === 'nat')
@@ -111,7 +111,7 @@ export function routedRules(
           positions.override + at * positions.perOverride,
           gateways,
         )
-      const name = isIpv6(override.address) ? egressRuleNames.routed6 : egressRuleNames.routed
+      const name = isIpv6(override.address) ? 'own6-of' : 'own-of'
       return pass(`${name}-${override.endpoint}`, positions.single + at, hostCidr(override.address))
     }),
   ]
@@ -171,7 +171,7 @@ function natEndpointRules(
     ['answers', { src }, { kind: 'reverseDnat', verdict: 'continue' }],
     ['host', { src, dst: { is: hostCidr(link.outside) }, flow: { is: 'return' } }, accept],
   ]
-  const last = isV6 ? egressRuleNames.nat6 : egressRuleNames.nat
+  const last = isV6 ? 'link6-of' : 'link-of'
   return [
     ...lines.map(([name, condition, action], at) =>
       rule(`${name}${isV6 ? 6 : ''}-of-${endpoint}`, position + at, condition, action),

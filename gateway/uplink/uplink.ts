@@ -12,7 +12,7 @@ import type { Route, Uplink } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
-import { removeUplink, uplinkRoute, withoutEgress } from '../../topology/uplink.ts'
+import { removeUplink, uplinkRoute } from '../../topology/uplink.ts'
 import {
   anywhere,
   chooseNetwork,
@@ -23,7 +23,7 @@ import {
   macOf,
   smallestMtu,
 } from './addressing.ts'
-import { routersWithUnreadableUplinks, unreadableUplinks, withEgress } from './egress.ts'
+import { withEgress } from './egress.ts'
 import { hostIp, mtuNetworks, routerAddressOf, servedNetworks, uplinkOn } from './link.ts'
 import { type LinkPortMapping, portMappingsOf } from './port-mapping.ts'
 import { isRouted, planRouted, routedRanges, unsharedSubnets } from './routed-subnet.ts'
@@ -60,7 +60,7 @@ const emptyHostState: HostState = { retained: new Set(), foreign: new Set() }
 export function routersToPlan(reader: Reader, host: string): ReadonlySet<string> {
   const nearby = [...nearbyRouters(reader, host)]
   const tenants = nearby.flatMap((router) => linkedTenants(reader, router))
-  return new Set([...nearby, ...tenants, ...routersWithUnreadableUplinks(reader)])
+  return new Set([...nearby, ...tenants])
 }
 
 /** Returns whether `planUplinks` would write anything for these routers. Most changes need no transaction. */
@@ -71,8 +71,7 @@ export function needsPlan(
   routers: Iterable<string> = routersToPlan(reader, host),
 ): boolean {
   return [...routers].some((router) => {
-    if (needsTenantPlan(reader, host, router) || unreadableUplinks(reader, router).length > 0)
-      return true
+    if (needsTenantPlan(reader, host, router)) return true
     const uplink = uplinkOn(reader, host, router)
     const isUsed = isUsedOn(reader, host, router)
     if (uplink === undefined) return isUsed
@@ -151,8 +150,6 @@ export function planUplinks(
   }
   for (const { router } of plans) planTenant(draft, host, router, taken)
   for (const { router, isUsed } of plans) {
-    for (const uplink of unreadableUplinks(draft, router))
-      draft.put('uplink', withoutEgress(uplink))
     const uplink = uplinkOn(draft, host, router)
     if (uplink === undefined) continue
     if (isUsed) completeUplink(draft, uplink, foreign)

@@ -23,7 +23,7 @@ export function translateSubnet(plan: Plan, cloud: Cloud, subnet: Neutron['subne
       `name server ${foreign} is of another address family; set it on a subnet of that family`,
     )
   if (!isIpv4(cidr)) {
-    translateSubnet6(plan, cloud, subnet)
+    translateSubnet6(plan, subnet)
     return
   }
   const onLink = (address: string) => ({ dst: hostCidr(address), gateway: '0.0.0.0' })
@@ -48,7 +48,7 @@ export function translateSubnet(plan: Plan, cloud: Cloud, subnet: Neutron['subne
   })
 }
 
-function translateSubnet6(plan: Plan, cloud: Cloud, subnet: Neutron['subnets']): void {
+function translateSubnet6(plan: Plan, subnet: Neutron['subnets']): void {
   const { id, network_id: bridge, cidr } = subnet
   if (subnet.host_routes.length > 0)
     plan.leftOut.push(
@@ -56,9 +56,7 @@ function translateSubnet6(plan: Plan, cloud: Cloud, subnet: Neutron['subnets']):
     )
   if (!hasDhcp6(subnet)) return
   const dnsServers = plan.atMost(16, 'name servers', nameServersOf(subnet))
-  if (cloud.isUpgraded)
-    plan.add('dhcpSubnet', { id, bridge, subnet: cidr, enabled: true, dnsServers })
-  else plan.awaitUpgrade('DHCPv6')
+  plan.add('dhcpSubnet', { id, bridge, subnet: cidr, enabled: true, dnsServers })
 }
 
 /** Returns whether an IPv6 subnet has a DHCPv6 server. Without any mode, Neutron's DHCP agent is stateful too. */
@@ -88,7 +86,7 @@ export function addLeases(plan: Plan, cloud: Cloud, port: Neutron['ports']): voi
     const subnet = served.has(id) ? undefined : cloud.get('subnets', id)
     if (subnet?.network_id !== port.network_id || !isAssignable(subnet.cidr, address)) continue
     const isV4 = isIpv4(address)
-    if (!isV4 && !(cloud.isUpgraded && hasDhcp6(subnet))) continue
+    if (!isV4 && !hasDhcp6(subnet)) continue
     if (isV4 && (address === subnet.gateway_ip || address === metadataAddress)) {
       if (subnet.enable_dhcp)
         plan.leftOut.push(`DHCP cannot assign ${address}; configure it in the VM`)

@@ -56,7 +56,7 @@ export function translateLoadBalancer(plan: Plan, cloud: Cloud, balancer: Balanc
   }
   const loadBalancer = plan.add('loadBalancer', { id: router, router, adminUp: true })
   for (const pool of pools)
-    addPool(plan, cloud, loadBalancer, { ...pool, members: pool.members.filter(isUsable) })
+    addPool(plan, loadBalancer, { ...pool, members: pool.members.filter(isUsable) })
   const floating = cloud
     .find('floatingips', keys.port(port.id))
     .filter(
@@ -94,9 +94,7 @@ function addressesOf(
     const subnet = cloud.get('subnets', id)
     if (subnet === undefined || !port.fixed_ips.some((fixedIp) => fixedIp.ip_address === ip))
       return []
-    if (isIpv4(ip) || cloud.isUpgraded) return { ip, subnet }
-    plan.awaitUpgrade('an IPv6 VIP')
-    return []
+    return { ip, subnet }
   })
 }
 
@@ -170,7 +168,7 @@ function addDedicatedRouter(plan: Plan, id: string, { port, addresses }: Link): 
   return plan.add('router', { id, adminUp: true })
 }
 
-function addPool(plan: Plan, cloud: Cloud, loadBalancer: string, pool: Pool): void {
+function addPool(plan: Plan, loadBalancer: string, pool: Pool): void {
   const monitor = pool.health_monitor?.enabled ? pool.health_monitor : undefined
   const within = (value: number, max: number) => Math.max(1, Math.min(value, max))
   const minSuccesses = within(monitor?.rise_threshold ?? 1, 100)
@@ -183,7 +181,7 @@ function addPool(plan: Plan, cloud: Cloud, loadBalancer: string, pool: Pool): vo
       delaySeconds: within(monitor.delay, 3600),
       timeoutSeconds: within(monitor.timeout, 600),
       maxRetries: within(monitor.fall_threshold, 100),
-      ...(minSuccesses > 1 && cloud.isUpgraded && { minSuccesses }),
+      ...(minSuccesses > 1 && { minSuccesses }),
     })
   plan.add('balancerPool', {
     id: pool.id,

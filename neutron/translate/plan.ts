@@ -33,11 +33,6 @@ export class Plan {
     this.add('port', { ...b, peer: a.id })
   }
 
-  /** Records that something must wait until every agent can read it. */
-  awaitUpgrade(what: string): void {
-    this.leftOut.push(`${what} needs a newer agent on every host; upgrade them`)
-  }
-
   /** Truncates a list to the topology's limit, and records that the rest was omitted. */
   atMost<T>(count: number, what: string, all: readonly T[]): T[] {
     if (all.length > count) this.leftOut.push(`only ${count} of its ${all.length} ${what} are used`)

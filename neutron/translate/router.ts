@@ -18,7 +18,7 @@ export function translateRouter(plan: Plan, cloud: Cloud, router: Neutron['route
   const links = linksOf(plan, cloud, router)
   const gateway = links.find(({ port }) => roleOf(port) === 'gateway')
   const inside = links.filter(({ port }) => roleOf(port) === 'interface')
-  for (const link of inside) addLink(plan, id, link, advertisementOf(plan, cloud, link))
+  for (const link of inside) addLink(plan, id, link, advertisementOf(plan, link))
   const nat = gateway && addGateway(plan, cloud, router, gateway, inside)
   const chains = addChains(plan, cloud, id, nat, new Scopes(cloud, inside, gateway))
   plan.add('router', { id, name: nameOf(router), adminUp: router.admin_state_up, ...chains })
@@ -88,15 +88,13 @@ function addGateway(
   })
   // Hosting providers often have one gateway for many subnets, which is then outside of them.
   const outside = gateways.map(({ gateway }) => gateway).filter((ip) => !isNeighbor(link, ip))
-  if (outside.length > 0 && !cloud.isUpgraded) plan.awaitUpgrade('a gateway outside its subnet')
   const port = addLink(
     plan,
     id,
     { ...link, addresses: [...link.addresses, ...addresses] },
-    { gratuitousArp: true, ...(outside.length > 0 && cloud.isUpgraded && { onLink: outside }) },
+    { gratuitousArp: true, ...(outside.length > 0 && { onLink: outside }) },
   )
-  for (const route of gateways)
-    if (cloud.isUpgraded || !outside.includes(route.gateway)) addRoute(plan, id, link, route)
+  for (const route of gateways) addRoute(plan, id, link, route)
   const address = link.addresses.find(({ ip }) => isIpv4(ip))?.ip
   const isSnat = router.external_gateway_info?.enable_snat ?? true
   return address === undefined ? undefined : { router: id, port, address, isSnat, floating }
@@ -116,7 +114,7 @@ function isFloating(cloud: Cloud, router: string, { port }: Link, address: strin
 }
 
 /** Returns the advertisement for the subnets that have an `ipv6_ra_mode`, as Neutron configures radvd. */
-function advertisementOf(plan: Plan, cloud: Cloud, { addresses }: Link): Partial<RouterPort> {
+function advertisementOf(plan: Plan, { addresses }: Link): Partial<RouterPort> {
   const all = new Map(
     addresses.flatMap(({ ip, subnet }) => (isIpv4(ip) ? [] : [[subnet.id, subnet] as const])),
   )
@@ -140,10 +138,6 @@ function advertisementOf(plan: Plan, cloud: Cloud, { addresses }: Link): Partial
     subnets.length === all.size &&
     prefixes.every(({ autonomous }) => autonomous === flags.autonomous)
   if (isUniform && servers.size === 0) return { advertisement: flags }
-  if (!cloud.isUpgraded) {
-    plan.awaitUpgrade('an advertisement with name servers or different modes')
-    return { advertisement: flags }
-  }
   return {
     advertisement: {
       ...flags,

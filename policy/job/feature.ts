@@ -66,10 +66,9 @@ export function startJobs(
       const { network, subnet } = await jobs
         .start(id, { name, needed, optionsFor })
         .catch(rethrowRefusal)
-      if (stored !== undefined)
-        await store.transact((draft) =>
-          draft.put('policyList', { id: jobNetworkName(id), entries: [...stored] }),
-        )
+      await store.transact((draft) =>
+        draft.put('policyList', { id: jobNetworkName(id), entries: [...stored] }),
+      )
       const { gateway } = addressesIn(subnet)
       const controlPaths = controlPathsOf(settings)
       return { network, dns: dnsProxyAddress, controlPaths, gateway, entries, warnings }

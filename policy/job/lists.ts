@@ -8,15 +8,8 @@ import { jobNetworkName, jobOfNetwork } from '../../names/job.ts'
 import { policyOptionNames } from '../../names/option-names.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
-import { findLongListObstacle, hostsBefore, storedListFormat } from '../../topology/host-format.ts'
 import { EntryError, parseEntry } from '../../topology/policy/entry.ts'
-import {
-  formatList,
-  isLongList,
-  isReference,
-  parseList,
-  parseWords,
-} from '../../topology/policy/list.ts'
+import { formatList, isReference, parseList, parseWords } from '../../topology/policy/list.ts'
 import { expandList } from '../../topology/policy/stored.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Change, Reader, Store } from '../../topology/store/store.ts'
@@ -24,8 +17,8 @@ import { addressesIn } from './subnet.ts'
 
 /** The checked entries of a job. */
 export interface JobLists {
-  /** The entries of the job's stored list. Undefined while a host of the cluster cannot read one. */
-  readonly stored: readonly string[] | undefined
+  /** The entries of the job's stored list. */
+  readonly stored: readonly string[]
   /** The network's egress list, and its expansion. */
   readonly written: readonly string[]
   readonly entries: readonly string[]
@@ -48,16 +41,8 @@ export function readJobLists(reader: Reader, request: JobRequest): JobLists {
           'remove it, or write a full DNS name',
       )
     const entries = expandList(reader, egress, 'egress')
-    const obstacle = isLongList(entries) ? findLongListObstacle(reader) : undefined
-    if (obstacle !== undefined) throw new EntryError(obstacle)
     const written = [`@${jobNetworkName(request.id)}`, ...egress.filter(isReference)]
-    const older = hostsBefore(reader, storedListFormat).join(', ')
-    if (older === '') return { stored: own, written, entries }
-    if (!request.hasServices) return { stored: undefined, written: egress, entries }
-    throw new ApiError(
-      'CONFLICT',
-      `--service requires a later version on ${older}; upgrade it first`,
-    )
+    return { stored: own, written, entries }
   } catch (error) {
     if (!(error instanceof EntryError)) throw error
     const option = request.allow.length === 0 ? '--allow-file' : '--allow'

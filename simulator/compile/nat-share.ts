@@ -1,11 +1,9 @@
 /**
  * The hosts' shares of SNAT source ports (topology/nat-share.ts), and the ports that this host may use.
  *
- * Agents of earlier releases do not allocate blocks. Each uses an equal part of every range, determined by
- * its position among all hosts. A host that has no reserve yet does the same. All other hosts avoid those
- * parts.
+ * A host that has no reserve yet uses an equal part of every range, determined by its position among all hosts. All
+ * other hosts avoid those parts.
  */
-import { natShareFormat } from '../../topology/host-format.ts'
 import type { NatShare } from '../../topology/model.ts'
 import {
   type BlockRequest,
@@ -107,7 +105,7 @@ export class NatShares implements PortSource {
   /** Applies a batch after `peers`. */
   apply(changes: readonly Change[], tags: Tag[]): void {
     let hasHosts = false
-    let hasAgents = false
+    let hasBindings = false
     let isAllOther = false
     const zones = new Set<string>()
     for (const change of changes) {
@@ -121,11 +119,11 @@ export class NatShares implements PortSource {
         if (zone !== undefined) zones.add(zone)
         // Renewing a reserve does not change any host's ports.
         else isAllOther ||= change.value === undefined || change.before === undefined
-      } else if (agentKinds.has(kind)) hasAgents = true
+      } else if (boundKinds.has(kind)) hasBindings = true
       else if (change.value === undefined && zoneKinds.has(kind)) this.#forget(`${kind}/${id}`)
     }
     if (hasHosts) this.#hosts = [...this.#names.keys()].sort()
-    if (hasHosts || hasAgents || isAllOther)
+    if (hasHosts || hasBindings || isAllOther)
       isAllOther = this.#findEqual() || isAllOther || hasHosts
     const { size } = this.#choices
     if (isAllOther) this.#choices.clear()
@@ -186,7 +184,7 @@ export class NatShares implements PortSource {
     return heldChoice(zone, asked, without(within(spans, range), this.#equalParts(asked)))
   }
 
-  /** Returns this host's equal part. Earlier releases split a rule's whole range, so it may have no suitable port. */
+  /** Returns this host's equal part. A rule's whole range is split, so the part may have no suitable port. */
   #ownPart(asked: PortsAsked): Span {
     const part = this.#partAt(this.#hosts.indexOf(this.#host), asked)
     return within([part], asked)[0] ?? part
@@ -205,14 +203,12 @@ export class NatShares implements PortSource {
   /**
    * Updates the hosts that use equal parts, and returns whether they have changed. An agent that appears dead
    * may only have lost the store, but a host without bound ports translates nothing. Connections may have
-   * moved away from such a host. A host with blocks reserves their ports, but an earlier release cannot.
+   * moved away from such a host. Only a host with blocks reserves their ports.
    */
   #findEqual(): boolean {
     const peers = this.#peers
     const before = this.#equal
-    const isGiving = (host: string) =>
-      (peers.isAlive(host) && !peers.reads(host, natShareFormat)) ||
-      (!this.#reserves.has(host) && peers.hasPorts(host))
+    const isGiving = (host: string) => !this.#reserves.has(host) && peers.hasPorts(host)
     const hasHeirs = this.#hosts.some((host) => host !== this.#host && isGiving(host))
     this.#equal = this.#hosts.flatMap((host, place) => {
       const isEqual = isGiving(host) || (hasHeirs && !this.#reserves.has(host))
@@ -239,7 +235,7 @@ export class NatShares implements PortSource {
   }
 }
 
-const agentKinds: ReadonlySet<string> = new Set(['hostAlive', 'hostFormat', 'binding', 'vtepPort'])
+const boundKinds: ReadonlySet<string> = new Set(['binding', 'vtepPort'])
 const zoneKinds: ReadonlySet<string> = new Set(['port', 'bridge', 'router'])
 
 function blocksOf({ blocks }: NatShare): readonly Span[] {

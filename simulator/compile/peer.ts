@@ -9,8 +9,7 @@ import { tunnelName, wireGuardInterface } from '../../names/interface-name.ts'
 import type { Action } from '../../packet/action.ts'
 import { parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { tunnelSourceOf, type UnderlayAddress } from '../../packet/tunnel-source.ts'
-import { probedFormat } from '../../topology/host-format.ts'
-import type { Host, HostFormat, TunnelZone } from '../../topology/model.ts'
+import type { Host, TunnelZone } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import { encryptedZone } from '../../topology/tunnel.ts'
 import { contains } from '../../values/lookup.ts'
@@ -87,9 +86,6 @@ export class Peers {
   >()
   /** The probed tunnel MTUs that are lower than expected. */
   readonly #probed = new Map<string, number>()
-  /** The start time of each agent, and the format version that it supports. */
-  readonly #since = new Map<string, string>()
-  readonly #formats = new Map<string, HostFormat>()
   readonly #tunnels = new Map<string, Tunnel>()
   readonly #ends = new Map<number, TunnelEnd>()
 
@@ -122,21 +118,6 @@ export class Peers {
   /** Returns the local port that has a tunnel key. */
   portOfKey(key: number): string | undefined {
     return this.#keys.get(key)
-  }
-
-  /** Returns whether a host's agent replies to path probes. */
-  repliesToProbes(host: string): boolean {
-    return this.reads(host, probedFormat)
-  }
-
-  /** Returns whether a host's running agent supports a format version. */
-  reads(host: string, format: number): boolean {
-    const announced = this.#formats.get(host)
-    return (
-      announced !== undefined &&
-      announced.since === this.#since.get(host) &&
-      announced.format >= format
-    )
   }
 
   /** Returns whether any port is bound to a host. */
@@ -187,7 +168,6 @@ export class Peers {
         case 'hostAlive':
           if (change.value === undefined) this.#alive.delete(change.id)
           else this.#alive.add(change.id)
-          put(this.#since, change.id, change.value?.since)
           for (const port of this.#portsOf.get(change.id) ?? []) {
             if (change.value === undefined) this.#resetActive(port)
             moved.add(port)
@@ -195,9 +175,6 @@ export class Peers {
           break
         case 'host':
           isOther = this.#changeInner(change.id, change.value) || isOther
-          break
-        case 'hostFormat':
-          put(this.#formats, change.id, change.value)
           break
         case 'tunnelZone':
           this.#changeZone(change.id, change.value)

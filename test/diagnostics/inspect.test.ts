@@ -13,7 +13,7 @@ import { formatPublished } from '../../diagnostics/inspect/published.ts'
 import { describeRule } from '../../diagnostics/inspect/rule-text.ts'
 import { hold } from '../../driver/model/endpoint/refilter.ts'
 import { joinGroups, type Line, numbered } from '../../driver/model/policy/security-group.ts'
-import { announceAgent, baseFormat } from '../../topology/host-format.ts'
+import { announceAgent } from '../../topology/host-format.ts'
 import type { Condition, PortMapping } from '../../topology/model.ts'
 import { conditionSchema } from '../../topology/schema/policy.ts'
 import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
@@ -439,7 +439,7 @@ test('a connection that two hosts report is listed once, and its denial wins', a
     )
 })
 
-test('a report is bounded, and has only released fields while an older agent is running', async (t) => {
+test('a report is bounded', async (t) => {
   const since = time(0)
   const { store } = await world(t, (draft) => {
     for (const id of ['h1', 'h2']) announceAgent(draft, id, since)
@@ -464,12 +464,8 @@ test('a report is bounded, and has only released fields while an older agent is 
   }
   new Reports(scopeOf(t), store, 'h1', async () => report)
   const stored = () => store.get('hostReport', 'h1')
-  await eventually(t, () => stored()?.traffic?.allowed.length, reportLimits.allowed)
+  await eventually(t, () => stored()?.traffic.allowed.length, reportLimits.allowed)
   t.like(stored()?.traffic, { isComplete: false })
-  await store.transact((draft) => draft.put('hostFormat', { id: 'h2', since, format: baseFormat }))
-  await eventually(t, () => stored()?.traffic === undefined, true)
-  t.deepEqual(stored()?.talks[80], { src: '10.1.0.2', dst: '10.1.0.3', protocol: 'tcp', port: 80 })
-  t.like(stored(), { hasMoreTalks: true })
 })
 
 test('the exchange of reports runs only while a console is open', async (t) => {
@@ -490,6 +486,7 @@ test('the exchange of reports runs only while a console is open', async (t) => {
     sessions: [],
     refused: [],
     talks: [],
+    traffic: { allowed: [], isComplete: true },
   }
   const reports = new Reports(scope, store, 'h1', async () => report)
   const passes = () => scope.counters.get('console-reports')?.passes

@@ -6,7 +6,6 @@ import { writeNames } from '../../driver/dns/registry.ts'
 import { putNames } from '../../driver/model/policy/peers.ts'
 import { findUnusedEntries } from '../../driver/model/policy/unused.ts'
 import { completeGroup } from '../../topology/address-group.ts'
-import { policyFormat, serviceFormat } from '../../topology/host-format.ts'
 import { originOfRule } from '../../topology/policy/ids.ts'
 import { policyInForce } from '../../topology/policy/in-force.ts'
 import { contents, dockerId, endpointBody, networkBody, refBody, startAgent } from './agent.ts'
@@ -121,35 +120,17 @@ test('every entry that cannot match is found', async (t) => {
   )
 })
 
-test('a policy is rejected while an older agent is in the cluster', async (t) => {
-  const { store, create } = await prepared(t)
-  const since = '2026-01-01T00:00:00.000Z'
-  await store.transact((draft) => {
-    draft.put('host', { id: 'old', name: 'old-host' })
-    draft.put('hostAlive', { id: 'old', since })
-    draft.put('hostFormat', { id: 'old', since, format: policyFormat - 1 })
-  })
-  const before = contents(store)
-  t.regex(await create(first, 2, { 'org.midonet.ingress': 'none' }), /upgrade old-host first/)
-  t.deepEqual(contents(store), before)
-})
-
-test('the service of a container is stored only while all hosts can read it', async (t) => {
+test('the service of a container is stored only if there are other hosts', async (t) => {
   const { store, create } = await prepared(t)
   await create(first, 2)
   const { host = '' } = store.get('endpoint', first) ?? {}
   const labels = composeLabels('shop', 'app')
   const container = dockerContainer(third, 'own', { endpoint: first, network: red, labels })
-  const storedWith = async (format: number) => {
-    const since = '2026-01-01T00:00:00.000Z'
-    await store.transact((draft) => {
-      draft.put('host', { id: 'other', name: 'other' })
-      draft.put('hostAlive', { id: 'other', since })
-      draft.put('hostFormat', { id: 'other', since, format })
-    })
+  const stored = async () => {
     await writeNames({ store, host }, new Map(), [readListed(container)], [container])
     return store.get('dockerName', first)?.service
   }
-  t.deepEqual(await storedWith(serviceFormat), { project: 'shop', name: 'app' })
-  t.is(await storedWith(serviceFormat - 1), undefined)
+  t.is(await stored(), undefined)
+  await store.transact((draft) => draft.put('host', { id: 'other', name: 'other' }))
+  t.deepEqual(await stored(), { project: 'shop', name: 'app' })
 })

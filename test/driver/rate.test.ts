@@ -1,15 +1,7 @@
 /** The options for bandwidth limits, and the QoS policies that they become. */
 import test from 'ava'
 import { readRate } from '../../driver/model/endpoint/rate.ts'
-import {
-  contents,
-  dockerId,
-  endpointBody,
-  hostId,
-  networkBody,
-  refBody,
-  startAgent,
-} from './agent.ts'
+import { contents, dockerId, endpointBody, networkBody, refBody, startAgent } from './agent.ts'
 
 const [red, web] = [dockerId(1), dockerId(11)]
 const [ingress, egress] = ['org.midonet.ingress-rate', 'org.midonet.egress-rate']
@@ -76,10 +68,5 @@ test('a rate that cannot be enforced is rejected', async (t) => {
   }
   t.regex(await errorOf({ [egress]: '10' }), /egress-rate: "10" is not a rate/)
   t.regex(await errorOf({ [egress]: '1m', 'org.midonet.gateway': 'docker' }), /would bypass/)
-  await store.transact((draft) => {
-    draft.put('host', { id: hostId, name: 'old' })
-    draft.put('hostAlive', { id: hostId, since: '2026-01-01T00:00:00.000Z' })
-  })
-  t.regex(await errorOf({ [ingress]: '1m' }), /ingress-rate requires .* upgrade old first/)
   t.deepEqual(store.list('network'), [])
 })

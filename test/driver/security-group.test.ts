@@ -1,13 +1,5 @@
 import test from 'ava'
-import {
-  contents,
-  dockerId,
-  endpointBody,
-  hostId,
-  networkBody,
-  refBody,
-  startAgent,
-} from './agent.ts'
+import { contents, dockerId, endpointBody, networkBody, refBody, startAgent } from './agent.ts'
 
 const red = dockerId(1)
 const [first, second] = [dockerId(11), dockerId(12)]
@@ -145,11 +137,6 @@ test('allowed addresses are stored in canonical form, or rejected with an exampl
   ])
     t.regex(await create(value), /is not an address.*example: /, value)
   t.regex(await create(new Array(65).fill('any').join()), /at most 64/)
-  await store.transact((draft) =>
-    draft.put('hostAlive', { id: hostId, since: new Date().toISOString() }),
-  )
-  t.regex(await create('any'), /requires this version of MidoNet on all hosts; upgrade \S+ first/)
-  await store.transact((draft) => draft.delete('hostAlive', hostId))
   await create('10.1.0.50, 10.8.0.0/24+FD00:0::5,00:00:5E:00:01:33')
   t.deepEqual(store.get('endpoint', first)?.allowedAddresses, [
     '10.1.0.50/32',

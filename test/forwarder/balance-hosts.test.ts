@@ -43,7 +43,6 @@ function memberOf(id: EndpointName, pool: keyof typeof vips, port = 80): Item {
 /** Builds the cluster with c2 and m3 on h2, and all other endpoints on h1. */
 function balancing(): Cluster {
   const cluster = new Cluster(hosts)
-  cluster.announce(9, ...hosts)
   const up = { adminUp: true } as const
   cluster.put(
     put('router', { id: 'r', ...up }),

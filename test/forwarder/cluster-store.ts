@@ -13,6 +13,8 @@ interface Away {
 export class ClusterStore {
   /** The number of requests that changed the store. */
   commits = 0
+  /** The hosts whose requests are not served yet. */
+  readonly withholdsPorts = new Set<string>()
   readonly #objects = new Objects()
   readonly #waiting = new Map<string, Map<string, NatRequest>>()
   readonly #away = new Map<string, Away>()
@@ -56,7 +58,7 @@ export class ClusterStore {
   /** Returns the changes that the host's pending requests make. */
   serve(host: string): readonly Change[] {
     const waiting = this.#waiting.get(host)
-    if (waiting === undefined || !this.reaches(host)) return []
+    if (waiting === undefined || !this.reaches(host) || this.withholdsPorts.has(host)) return []
     this.#waiting.delete(host)
     const draft = new Overlay(this.#objects)
     for (const request of waiting.values()) writeNatRequest(draft, host, request)

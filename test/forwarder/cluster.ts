@@ -4,6 +4,8 @@
  */
 
 import { Forwarder } from '../../forwarder/forwarder.ts'
+import { isProbing } from '../../forwarder/path-probe.ts'
+import { messageOf } from '../../forwarder/sync/link.ts'
 import { formatIp } from '../../packet/address.ts'
 import { readU32, writeU32 } from '../../packet/bytes.ts'
 import { stateKey } from '../../simulator/device/tunnel-key.ts'
@@ -99,11 +101,6 @@ export class Cluster {
 
   remove(kind: Kind, id: string): void {
     this.#apply(this.topology.remove(kind, id))
-  }
-
-  /** Announces the format of some agents, as an upgrade or a rollback does. */
-  announce(format: number, ...names: readonly string[]): void {
-    this.put(...names.map((id) => put('hostFormat', { id, since: '2026-01-01T00:00:00Z', format })))
   }
 
   /** Binds a port to the interface with the same name. */
@@ -219,8 +216,8 @@ export class Cluster {
     frame: Uint8Array,
   ): void {
     const to = this.hosts.find(({ address }) => address === dst)
-    if (id === stateKey) this.stateFrames++
-    else this.tunneled++
+    if (id !== stateKey) this.tunneled++
+    else if (!isProbing(messageOf(frame))) this.stateFrames++
     if (to === undefined && typeof dst === 'number')
       this.delivered.push({ host: host.name, interface: formatIp(dst), frame })
     if (to === undefined || src !== host.address) return

@@ -309,13 +309,13 @@ test('a disconnected host stops using its blocks before other hosts may take the
   t.is(open(made, 'in1', 30_000, 600).length, 600)
 })
 
-test('blocks avoid the share and the allocated ports of a host with an earlier version', (t) => {
-  const made = natCluster({ ports: [2000, 2299], upgraded: ['h2', 'h3'] })
+test('blocks avoid the share and the allocated ports of a host without a reserve', (t) => {
+  const made = natCluster({ ports: [2000, 2299], registered: ['h2', 'h3'] })
   const [old, fresh] = [open(made, 'in1', 10_000, 60), open(made, 'in4', 10_000, 200)]
   made.run(500)
   t.true(old.length === 60 && old.every((port) => port < 2100))
   t.true(fresh.length > 100 && fresh.every((port) => port >= 2100))
-  t.regex(problemOf(made, 'h3'), /reserved for host h1; upgrade the agent there/)
+  t.regex(problemOf(made, 'h3'), /reserved for host h1; start the agent there/)
   expire(made, 'h1')
   made.run(minuteMs, 1_000)
   t.deepEqual(open(made, 'in4', 11_000, 50), [], 'the host may only be disconnected from the store')
@@ -327,14 +327,14 @@ test('blocks avoid the share and the allocated ports of a host with an earlier v
   t.true(isDistinct(old, fresh, ...later))
 })
 
-test('equal shares match the earlier version, which did not reserve low ports', (t) => {
-  const made = natCluster({ ports: [1, 3000], upgraded: [] })
+test('equal shares do not reserve low ports', (t) => {
+  const made = natCluster({ ports: [1, 3000], registered: [] })
   t.true(open(made, 'in1', 10_000, 50).every((port) => port <= 1000))
   t.true(open(made, 'in4', 600, 50).every((port) => port > 2000))
 })
 
 test('a single host uses all ports without requests, and a joining host avoids those in use', (t) => {
-  const made = natCluster({ ports: narrow, upgraded: ['h1'] })
+  const made = natCluster({ ports: narrow, registered: ['h1'] })
   for (const host of ['h2', 'h3']) made.remove('host', host)
   made.run(20)
   t.deepEqual(made.topology.list('natShare'), [])

@@ -66,7 +66,8 @@ class Clients {
       const owner = this.#ownerOf(sourceOf(left)) ?? name
       assert.equal(owner, name, `${describe(left)} was given to ${owner} and to ${name}`)
       // Unreplicated state does not follow a port that moves, so its connection gets a new translation.
-      for (const [had, earlier] of this.#owners) if (earlier.name === name) this.#owners.delete(had)
+      for (const [had, unregistered] of this.#owners)
+        if (unregistered.name === name) this.#owners.delete(had)
       this.#owners.set(sourceOf(left), { name, usedMs })
       this.#open.set(name, { from, port })
       this.opened++
@@ -137,10 +138,10 @@ function checkBlocks(made: Cluster): void {
   assert.equal(countPorts(joined(blocks)), countPorts(blocks), 'blocks overlap')
 }
 
-for (const earlier of [['h1'], ['h1', 'h2']])
-  test(`a connection keeps its port after it has outlived its host: earlier version ${earlier}`, (t) => {
-    const upgraded = hosts.filter((name) => !earlier.includes(name))
-    const made = natCluster({ ports: [2000, 2008], upgraded })
+for (const unregistered of [['h1'], ['h1', 'h2']])
+  test(`a connection keeps its port after it has outlived its host: no reserve on ${unregistered}`, (t) => {
+    const registered = hosts.filter((name) => !unregistered.includes(name))
+    const made = natCluster({ ports: [2000, 2008], registered })
     const clients = new Clients(made)
     const steps: readonly Step[] = [
       { kind: 'open', from: 'in1', count: 1 },
@@ -159,11 +160,11 @@ test('no two hosts allocate the same port, and all blocks are released', (t) => 
     fc.subarray(hosts),
     fc.nat(),
     fc.array(step, { maxLength: 30, size: 'max' }),
-    (ports, earlier, seed, steps) => {
-      const upgraded = hosts.filter((name) => !earlier.includes(name))
+    (ports, unregistered, seed, steps) => {
+      const registered = hosts.filter((name) => !unregistered.includes(name))
       const made = natCluster({
         ports,
-        upgraded,
+        registered,
         network: { seed, loss: 0.1, repeat: 0.1, delayMs: 20 },
       })
       const clients = new Clients(made)

@@ -1,5 +1,4 @@
 /** The cluster of cluster-world.ts with agents that allocate SNAT port blocks. in1 is on h1 and in4 is on h3. */
-import { formatRead } from '../../topology/host-format.ts'
 import { countPorts } from '../../topology/port-span.ts'
 import type { Cluster } from './cluster.ts'
 import {
@@ -23,33 +22,36 @@ const since = '2026-01-01T00:00:00Z'
 /** The options of `natCluster`. */
 export interface NatOptions {
   readonly ports?: readonly [first: number, last: number]
-  /** The hosts whose agents allocate blocks. The other hosts run an earlier version. */
-  readonly upgraded?: readonly string[]
+  /** The hosts whose agents allocate blocks. The others get no reserve until `announce`. */
+  readonly registered?: readonly string[]
   readonly items?: readonly Item[]
   readonly network?: Partial<LossyOptions>
 }
 
 /** Builds the cluster. */
 export function natCluster(options: NatOptions = {}): Cluster {
-  const { ports = [1024, 65_535], upgraded = ['h1', 'h2', 'h3'], items = [], network } = options
+  const { ports = [1024, 65_535], registered = ['h1', 'h2', 'h3'], items = [], network } = options
   const made = cluster([...snatRules(...ports), ...items], network)
+  for (const id of ['h1', 'h2', 'h3'].filter((id) => !registered.includes(id))) {
+    made.store.withholdsPorts.add(id)
+    made.remove('natShare', id)
+  }
   made.bind('in4', 'h3')
   // A gateway receives the state of all connections and would avoid their ports even without blocks.
   made.bind('up3', 'h2')
-  for (const host of upgraded) announce(made, host)
   made.run(3_000, 50)
   return made
 }
 
-/** Marks a host as alive and running the current version. */
+/** Marks a host as alive, and lets the store serve its requests. */
 export function announce(made: Cluster, id: string): void {
-  made.put(put('hostAlive', { id, since }), put('hostFormat', { id, since, format: formatRead }))
+  made.store.withholdsPorts.delete(id)
+  made.put(put('hostAlive', { id, since }))
 }
 
 /** Expires a host's lease. */
 export function expire(made: Cluster, id: string): void {
   made.remove('hostAlive', id)
-  made.remove('hostFormat', id)
 }
 
 /** Builds a TCP segment to the server. */

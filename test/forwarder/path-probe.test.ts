@@ -1,7 +1,6 @@
 /** Path MTU probing between hosts. */
 import test from 'ava'
 import { limits, PathProbes } from '../../forwarder/path-probe.ts'
-import { probedFormat } from '../../topology/host-format.ts'
 import { Cluster } from './cluster.ts'
 
 interface PathOptions {
@@ -100,7 +99,6 @@ test('a reduced MTU ends if the path was repaired while the other agent was down
 
 test('a tunnel stops counting as down as soon as the other agent is known to be down', (t) => {
   const cluster = new Cluster(['h1', 'h2'])
-  cluster.announce(probedFormat, 'h1', 'h2')
   const silences = () =>
     cluster
       .host('h1')

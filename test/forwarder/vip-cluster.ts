@@ -116,7 +116,6 @@ export class VipCluster extends Cluster {
     super(hosts, {}, undefined, true)
     this.family = family
     this.vip = addressOf('c2-5000', family)
-    this.announce(9, ...hosts)
     this.put(
       put('router', { id: 'r', ...up }),
       ...[1, 2].flatMap(networkOf),

@@ -107,21 +107,21 @@ for (const family of [4, 6] as const) {
       }
   })
 
-  test(`connections survive an upgrade, changes and a rollback: IPv${family}`, (t) => {
+  test(`connections survive changes, also of the balancing method: IPv${family}`, (t) => {
     const cluster = new VipCluster(family, places)
-    cluster.announce(8, ...hosts)
+    setBalances(cluster, false, ...hosts)
     cluster.addMembers(members)
     const all: Connection[] = []
     const events: Record<string, () => void> = {
-      'two hosts are upgraded': () => cluster.announce(9, 'h1', 'h3'),
-      'the last host is upgraded': () =>
-        cluster.restart('h2', () => cluster.announce(9, 'h2'), true),
+      'two hosts change to eBPF': () => setBalances(cluster, true, 'h1', 'h3'),
+      'the last host changes to eBPF': () =>
+        cluster.restart('h2', () => setBalances(cluster, true, 'h2'), true),
       'a member is added': () => cluster.addMembers(['c2-5']),
       'a member is drained': () => cluster.addMembers(['c2-4'], 8080, 0),
       'an agent is killed': () => cluster.restart('h1'),
       'a member moves': () => cluster.bind('c2-3', 'h3'),
       'a client moves': () => cluster.bind('c2-2', 'h2'),
-      'a host is rolled back': () => cluster.announce(8, 'h3'),
+      'a host returns to Open vSwitch': () => setBalances(cluster, false, 'h3'),
     }
     for (const [at, [name, event]] of Object.entries(events).entries()) {
       all.push(...openAll(cluster, 40_000 + 10 * at))
@@ -130,16 +130,16 @@ for (const family of [4, 6] as const) {
       assertIntact(t, cluster, all, name)
       t.deepEqual(
         causesOf(cluster),
-        hosts.map(() => (at === 0 || at === 7 ? 'version' : undefined)),
+        hosts.map(() => (at === 0 || at === 7 ? 'datapath' : undefined)),
         name,
       )
     }
   })
 
-  for (const format of [8, 9])
-    test(`direct connections outlast the membership of their server: IPv${family}, format ${format}`, (t) => {
+  for (const balances of [false, true])
+    test(`direct connections outlast the membership of their server: IPv${family}, in ${balances ? 'the datapath' : 'the agents'}`, (t) => {
       const cluster = new VipCluster(family, places)
-      cluster.announce(format, ...hosts)
+      setBalances(cluster, balances, ...hosts)
       cluster.addMembers(['c2-4'])
       const direct = protocols.map((protocol): Connection => {
         const balanced = cluster.request('c1-2', protocol, 40_000)
@@ -151,7 +151,7 @@ for (const family of [4, 6] as const) {
       cluster.remove('poolMember', 'c2-4')
       cluster.run(100)
       assertIntact(t, cluster, direct, 'after the removal')
-      if (format === 8) return
+      if (!balances) return
       cluster.restart('h2')
       cluster.stopAgents()
       assertIntact(t, cluster, direct, 'without agents')
@@ -169,6 +169,10 @@ for (const family of [4, 6] as const) {
     t.deepEqual(place('up-h1', 40_002), before)
     t.is(new Set(place('up-h1', 40_000, 100)).size, 3)
   })
+}
+
+function setBalances(cluster: VipCluster, balances: boolean, ...ids: readonly string[]): void {
+  cluster.put(...ids.map((id) => put('host', { id, name: id, balances })))
 }
 
 test('a stopped agent keeps the old method only if it has not announced its datapath', (t) => {

@@ -4,11 +4,9 @@ import test from 'ava'
 import { deleteNetwork } from '../../driver/model/network/network.ts'
 import { desiredState } from '../../gateway/host/desired.ts'
 import { affectedRouters } from '../../gateway/uplink/affected.ts'
-import { tenantPortOf } from '../../gateway/uplink/tenant-address.ts'
 import { interfaceFor, needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import { TopologyError } from '../../topology/error.ts'
 import { gatewayModeKeys } from '../../topology/host-access.ts'
-import { announceAgent } from '../../topology/host-format.ts'
 import { releaseDevice } from '../../topology/release.ts'
 import type { Change, Draft, Reader, Store } from '../../topology/store/store.ts'
 import { scaled } from '../effort.ts'
@@ -18,7 +16,6 @@ import { host, openTopology, publish, putEndpoint, putNetwork, putVip } from './
 const hosts = [host, 'host2', 'host3']
 const routers = ['r0', 'r1', 'r2', 't0', 't1', 'edge']
 const subnets = ['10.1.0.0/24', '10.1.1.0/24', '10.1.0.0/16', '10.2.0.0/24', '10.3.0.0/24']
-const since = '2026-01-01T00:00:00.000Z'
 const hostAccess = { [gatewayModeKeys[4]]: 'nat', [gatewayModeKeys[6]]: 'nat' }
 
 type Step = (draft: Draft, pick: <T>(list: readonly T[]) => T | undefined, n: number) => void
@@ -118,10 +115,6 @@ const steps: readonly Step[] = [
     })
     draft.put('binding', { id: 'vm', host: pick(hosts) ?? host, interface: 'tap0' })
   },
-  (draft, pick) => {
-    announceAgent(draft, 'host3', since)
-    draft.put('hostFormat', { id: 'host3', since, format: pick([6, 7]) ?? 7 })
-  },
 ]
 
 /** Returns a function that lists what a host builds for one router. */
@@ -184,29 +177,6 @@ test('hosts that plan only the affected routers reach the result of a full compa
     }
   })
   await t.notThrowsAsync(fc.assert(property, { numRuns: scaled(25) }))
-})
-
-test('a tenant link loses and regains IPv6 when an agent of an earlier format starts and stops', async (t) => {
-  const store = await openTopology((draft) => {
-    draft.put('host', { id: 'earlier', name: 'earlier' })
-    draft.put('router', { id: 'edge', name: 'edge', adminUp: true })
-  })
-  const { dirty, work } = follow(store, host)
-  const hasIpv6After = async (change: (draft: Draft) => void) => {
-    await store.transact(change)
-    while (dirty.size > 0) await work()
-    t.false(needsPlan(store, host))
-    return tenantPortOf(store, 't0')?.addresses6 !== undefined
-  }
-  // A tenant whose subnet another host uses leaves through its provider, and has no uplink of its own.
-  await hasIpv6After((draft) =>
-    putNetwork(draft, 'other', 'r0', '10.1.0.0/24', { host: 'earlier' }),
-  )
-  const subnets6 = [{ subnet: 'fd00::/64', gateway: 'fd00::1/64' }]
-  const tenant = { host, provider: 'edge', subnets6 }
-  t.true(await hasIpv6After((draft) => putNetwork(draft, 'n', 't0', '10.1.0.0/24', tenant)))
-  t.false(await hasIpv6After((draft) => draft.put('hostAlive', { id: 'earlier', since })))
-  t.true(await hasIpv6After((draft) => draft.delete('hostAlive', 'earlier')))
 })
 
 /** Returns how many objects the planning of a new network reads beside `size` other routers. */

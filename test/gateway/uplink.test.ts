@@ -6,7 +6,6 @@ import { chooseNetwork } from '../../gateway/uplink/addressing.ts'
 import { findHidingSubnet, mustMove, needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import { contains, formatCidr, overlaps, parseCidr } from '../../packet/address.ts'
 import type { Draft, Store } from '../../topology/store/store.ts'
-import { withoutEgress } from '../../topology/uplink.ts'
 import {
   deleteNetwork,
   host,
@@ -145,29 +144,6 @@ test('running containers keep their egress mode when their subnet starts to over
   await store.transact((draft) => draft.delete('endpoint', 'c'))
   await begin('d', 'blue', 83)
   t.deepEqual(seen(store).published, ['83 10.1.0.83'])
-})
-
-test('containers of an earlier version keep NAT, and new containers are routed', async (t) => {
-  const store = await planned((draft) => {
-    putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
-    putEndpoint(draft, 'old', 'red', '10.1.0.5/24', [publish('tcp 80 80')])
-  })
-  // Earlier versions translated all addresses and did not give the host a gateway address.
-  await store.transact((draft) => {
-    for (const uplink of draft.list('uplink')) draft.put('uplink', withoutEgress(uplink))
-    for (const { id } of draft.list('rule')) if (id.includes('-subnet-')) draft.delete('rule', id)
-    for (const { id, dst } of draft.list('route'))
-      if (dst === '10.1.0.1/32') draft.delete('route', id)
-  })
-  t.true(needsPlan(store, host))
-  await plan(store)
-  await store.transact((draft) =>
-    putEndpoint(draft, 'new', 'red', '10.1.0.6/24', [publish('tcp 81 80')]),
-  )
-  t.false(needsPlan(store, host))
-  t.deepEqual(seen(store).published, ['80 by link', '81 10.1.0.6'])
-  const rules = store.list('rule').filter(({ id }) => id.endsWith('-published-tcp-80'))
-  t.like(rules, [{ action: { targets: [{ first: '10.1.0.5' }] } }])
 })
 
 test('a subnet behind a container is reached through the route of the router', async (t) => {

@@ -8,7 +8,6 @@ import { formatRuleset } from '../../gateway/host/table.ts'
 import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import type { Network } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
-import { withoutEgress } from '../../topology/uplink.ts'
 import { FakeHost } from './fake.ts'
 import { openGateway } from './start.ts'
 import { deleteNetwork, host, openTopology, publish, putEndpoint, putNetwork } from './topology.ts'
@@ -86,15 +85,16 @@ test('an IPv6 subnet that two routers share uses NAT66', async (t) => {
   t.is(proxyTarget(store, { uplinks, portMappings }, '::1', 8081), undefined)
 })
 
-test('a container of an earlier version keeps NAT66, and a new container is routed', async (t) => {
+test('a container keeps NAT66 when its subnet becomes routed, and a new container is routed', async (t) => {
   const store = await openTopology((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24', ipv6)
     putEndpoint(draft, 'old', 'red', '10.1.0.5/24', [publish('tcp 80 80')], 'fd00:1::5/64')
   })
   await plan(store)
-  // Earlier agents routed only IPv4 addresses.
   await store.transact((draft) => {
-    for (const uplink of draft.list('uplink')) draft.put('uplink', withoutEgress(uplink))
+    const subnets = [{ subnet: '10.1.0.0/24', mode: 'routed' as const }]
+    for (const uplink of draft.list('uplink'))
+      draft.put('uplink', { ...uplink, egress: { subnets, endpoints: [] } })
     for (const { id } of draft.list('rule')) if (/-subnet-fd/.test(id)) draft.delete('rule', id)
     for (const { id, dst } of draft.list('route'))
       if (dst === 'fd00:1::1/128') draft.delete('route', id)

@@ -3,12 +3,10 @@ import test from 'ava'
 import { desiredState } from '../../gateway/host/desired.ts'
 import { toCidr } from '../../gateway/uplink/link.ts'
 import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
-import { announceAgent } from '../../topology/host-format.ts'
 import type { Draft, Store } from '../../topology/store/store.ts'
 import { host, openTopology, putEndpoint, putNetwork, putVip } from './topology.ts'
 
 const other = 'host2'
-const since = '2026-01-01T00:00:00.000Z'
 
 function openHosts(work: (draft: Draft) => void): Promise<Store> {
   return openTopology((draft) => {
@@ -122,13 +120,4 @@ test('uplinks share a link subnet if they share neither host nor router', async 
       (subnet) => toCidr(subnet).address + 1 === toCidr(own?.hostCidr ?? '').address,
     ),
   )
-})
-
-test('link subnets are unique in the cluster while an older agent runs', async (t) => {
-  const opening = openHosts((draft) => {
-    announceAgent(draft, 'host3', since)
-    draft.put('hostFormat', { id: 'host3', since, format: 6 })
-    putFourUplinks(draft)
-  })
-  await t.throwsAsync(opening, { code: 'NO_ADDRESS' })
 })

@@ -91,7 +91,5 @@ test('invalid configurations are rejected with a remedy', async (t) => {
     /needs 1550 .* h1 has an MTU of 1500; .* MTU of 1450/,
     bind(store, 'swp2', 0, 'blue'),
   )
-  await store.transact((draft) => draft.delete('hostFormat', 'h2'))
-  await rejects(/^h2 cannot forward/, bind(store, 'swp2', 0, 'red'))
   t.is(store.list('port').length, 1)
 })

@@ -9,7 +9,6 @@ import { followStoredLists } from '../../driver/reconcile/stored-lists.ts'
 import { storedListHandlers } from '../../policy/stored-lists.ts'
 import { Scope } from '../../runtime/scope.ts'
 import { StoreError } from '../../topology/error.ts'
-import { storedListFormat } from '../../topology/host-format.ts'
 import { Overlay } from '../../topology/store/draft.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -82,21 +81,11 @@ test('references expand in place, follow their lists, and leave nothing behind',
   t.deepEqual(added, ['address/midonet-local_10.1.0.0-24_10.1.0.2'], 'Docker releases it later')
 })
 
-test('a long list needs few objects, and the current format on all hosts', async (t) => {
+test('a long list needs few objects', async (t) => {
   const { store, change, run } = await start(t, 'h1', 100)
   const names = Array.from({ length: 2_000 }, (_, at) => `n${at}.example:443`)
   await change('set', 'base', 'db')
   await run('app', { policy: { egress: ['host', '@base'] } })
-  const announce = (format: number) =>
-    store.transact((draft) => {
-      const agent = { id: 'h1', since: new Date(0).toISOString() }
-      draft.put('hostAlive', agent)
-      draft.put('hostFormat', { ...agent, format })
-    })
-  await announce(8)
-  await t.throwsAsync(change('set', 'unused', ...names), { message: /upgrade h1 first/ })
-  await t.throwsAsync(change('set', 'base', ...names.slice(0, 256)), { message: /upgrade h1/ })
-  await announce(9)
   await change('set', 'base', ...names)
   t.is(
     store.list('rule').flatMap(({ condition }) => condition?.dnsNames?.names ?? []).length,
@@ -149,20 +138,6 @@ test('a rejected change or start leaves everything as it was', async (t) => {
   ] as const)
     await t.throwsAsync<Error>(attempt, { message })
   t.is(store.revision, revision)
-})
-
-test('stored lists and the default wait for all agents to be upgraded', async (t) => {
-  const { store, change, run } = await start(t)
-  await change('set', 'base', 'db')
-  await store.transact((draft) => {
-    addHost(draft, 'h2')
-    const since = draft.get('hostAlive', 'h2')?.since ?? ''
-    draft.put('hostFormat', { id: 'h2', since, format: storedListFormat - 1 })
-  })
-  const message = /upgrade h2 first/
-  await t.throwsAsync(change('add', 'base', 'web'), { message })
-  await t.throwsAsync(run('app', { policy: { egress: ['@base'] } }), { message })
-  await t.throwsAsync(run('app', { defaultEgress: ['db'] }), { message })
 })
 
 test('a change that exceeds a transaction reaches all users', async (t) => {

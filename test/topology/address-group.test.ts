@@ -1,8 +1,7 @@
-/** Incremental updates of address groups: their size, and their compatibility with older agents. */
+/** Incremental updates of address groups. */
 
 import type { ExecutionContext } from 'ava'
 import test from 'ava'
-import { serveEarlierAgents } from '../../core/host/earlier-agents.ts'
 import { followGroups } from '../../simulator/compile/group.ts'
 import { Memberships } from '../../simulator/table/group-table.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
@@ -12,12 +11,9 @@ import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Change, Draft, Reader, Store } from '../../topology/store/store.ts'
 import { exportText, importText } from '../../topology/store/transfer.ts'
 import { scaled } from '../effort.ts'
-import { scopeOf } from '../runtime/scope.ts'
-import { eventually } from '../wait.ts'
 import { ScaleWorld } from './scale.ts'
 
 const since = '2026-01-01T00:00:00Z'
-const later = '2026-01-02T00:00:00Z'
 const addressOf = (at: number) => `10.1.${at >> 8}.${at & 255}`
 
 function move(draft: Draft, come: readonly string[], gone: readonly string[] = []): void {
@@ -69,35 +65,6 @@ async function large(t: ExecutionContext, count = 100): Promise<Store> {
   return store
 }
 
-test('lists are complete while an older agent runs', async (t) => {
-  const store = await large(t)
-  serveEarlierAgents(scopeOf(t), store, 'h1')
-  await store.transact((draft) => {
-    draft.put('host', { id: 'h2', name: 'h2' })
-    draft.put('hostAlive', { id: 'h2', since })
-  })
-  await eventually(t, () => listed(store).length, 100)
-  await store.transact((draft) => move(draft, ['10.9.9.9'], [addressOf(0)]))
-  t.deepEqual(listed(store), members(store))
-  t.true(listed(store).includes('10.9.9.9'))
-  t.false(listed(store).includes(addressOf(0)))
-
-  await store.transact((draft) => announceAgent(draft, 'h2', later))
-  await store.transact((draft) => move(draft, ['10.9.9.8']))
-  t.false(listed(store).includes('10.9.9.8'), 'upgraded')
-  t.true(members(store).includes('10.9.9.8'))
-
-  // The lease and the announcement of the later version survive the downgrade.
-  await store.transact((draft) =>
-    draft.put('hostAlive', { id: 'h2', since: '2026-01-03T00:00:00Z' }),
-  )
-  await eventually(
-    t,
-    () => listed(store),
-    (list) => list.includes('10.9.9.8'),
-  )
-})
-
 test('putting a complete group gives the same members in either representation', async (t) => {
   const store = await large(t)
   const before = members(store)
@@ -144,8 +111,10 @@ test("the simulator matches a group's members in either representation", async (
   await store.transact((draft) => move(draft, [addressOf(200)], [addressOf(3), addressOf(99)]))
   check('moved')
   tags.length = 0
-  await store.transact((draft) => draft.put('hostAlive', { id: 'h1', since: later }))
-  await store.transact((draft) => move(draft, [addressOf(201)]))
+  await store.transact((draft) => {
+    draft.put('addressGroup', { id: 'web', addresses: [...members(draft), addressOf(201)] })
+    for (const { id } of draft.list('groupedAddress')) draft.delete('groupedAddress', id)
+  })
   t.is(store.list('groupedAddress').length, 0)
   t.is(tags.length, 1, 'nothing depends on its representation')
   check('rewritten')

@@ -119,18 +119,6 @@ const refusals: readonly Refusal[] = [
     /condition\.srcPorts: last is before first; write 8 first/,
   ],
   [
-    'a list of ports is rejected while an older agent runs',
-    (draft) => {
-      draft.put('host', { id: 'old', name: 'legacy' })
-      draft.put('hostAlive', { id: 'old', since: '2020-01-01T00:00:00Z' })
-      putRule({ dstPorts: { is: { first: 80, last: 80, more: [{ first: 443, last: 443 }] } } })(
-        draft,
-      )
-    },
-    'INVALID',
-    /legacy cannot read a list of ports; upgrade these hosts first/,
-  ],
-  [
     'ports cannot be matched in later fragments',
     putRule({ dstPorts: { is: { first: 1, last: 2 } }, fragments: 'any' }),
     'INVALID',

@@ -1,6 +1,6 @@
 /**
- * Commits that do not wait for each other must have the effect of running one at a time. Hosts of this and of an
- * earlier version contend for a few addresses, tunnel keys and bridges. The committed transactions are then run again
+ * Commits that do not wait for each other must have the effect of running one at a time. Hosts, of which one compares
+ * only the head, contend for a few addresses, tunnel keys and bridges. The committed transactions are then run again
  * in the order of their revisions, and must make the same changes. Without any one comparison, that must fail.
  */
 import { randomUUID } from 'node:crypto'
@@ -72,7 +72,7 @@ function copyOf(reader: Reader): Objects {
 }
 
 /** Commits as versions before host format 8 do. Returns the revision, or undefined after a conflict. */
-async function commitAsEarlier({ store, client }: Whole, work: Work) {
+async function commitAsImport({ store, client }: Whole, work: Work) {
   const writes = stageAlone(copyOf(store), work).map(({ kind, id, value }) =>
     value === undefined
       ? { delete: objectKey(kind, id) }
@@ -115,8 +115,7 @@ async function contend(caseSeed: number, weaken: (...txn: Txn) => Txn = (...txn)
       if (response.succeeded) workAt.set(response.revision, sent)
       return response
     }
-    const commit = async () =>
-      at === 0 ? commitAsEarlier(whole, work) : whole.store.transact(work)
+    const commit = async () => (at === 0 ? commitAsImport(whole, work) : whole.store.transact(work))
     for (let left = at === 0 ? 40 : 120; left > 0; left--) {
       await world.clock.sleep(random(at === 0 ? 400 : 40) / 10)
       work = chooseWork(random)
@@ -139,7 +138,7 @@ async function contend(caseSeed: number, weaken: (...txn: Txn) => Txn = (...txn)
   return { commits: changesAt.size, isSerial, history: [...changesAt.values()].map(plain) }
 }
 
-test('concurrent commits have the effect of a serial order, also beside an earlier version', async (t) => {
+test('concurrent commits have the effect of a serial order, also beside commits that compare only the head', async (t) => {
   t.timeout(120_000)
   for (const [at, caseSeed] of caseSeeds(scaled(20)).entries()) {
     const { commits, isSerial } = await contend(caseSeed)
@@ -169,7 +168,7 @@ const weakenings: Record<string, (...txn: Txn) => Txn> = {
   'the revision of the head': omit(
     (comparison) => comparison.key === headKey && 'modifiedBy' in comparison,
   ),
-  'the wide commit after that of an earlier version': (compare, operations) => {
+  'the wide commit after one that compares only the head': (compare, operations) => {
     const isOfBridge = operations.some((operation) =>
       JSON.stringify(operation).includes('/v1/bridge/'),
     )

@@ -24,11 +24,10 @@ test('each connection has one line, and each incomplete record is named', async 
   const clock = new VirtualClock()
   const scope = scopeOf(t, { clock })
   await store.transact((draft) => {
-    for (const id of ['asker', 'busy', 'down', 'failing', 'old', 'silent']) {
+    for (const id of ['asker', 'busy', 'down', 'failing', 'silent']) {
       draft.put('host', { id, name: id })
       if (id !== 'down') announceAgent(draft, id, since)
     }
-    draft.put('hostFormat', { id: 'old', since, format: 8 })
   })
   const many = Array.from({ length: 2 * linesMax }, (_, at) => flow(1_000 + at))
   acrossHosts(coreOf(scope, store, 'busy'), async () => ({
@@ -56,7 +55,6 @@ test('each connection has one line, and each incomplete record is named', async 
       'busy: truncated',
       'down: its agent is down',
       'failing: its worker has ended',
-      'old: it runs an earlier version',
       'silent: its agent has not answered in time',
     ],
   )

@@ -38,7 +38,7 @@ export function wordsOfFile(text: string): readonly string[] {
 /** The file of `midonet run --allow-file`, in canonical entries. */
 export interface JobFile {
   readonly allowed: readonly string[]
-  /** The denials that do not fail the job. Earlier versions reject their mark, and so never allow them. */
+  /** The denials that do not fail the job. */
   readonly expected: readonly string[]
 }
 

@@ -177,10 +177,7 @@ export const endpointSchema = z.strictObject({
     .optional(),
 })
 
-/**
- * The Docker names of a network or container, published for the other hosts. This is a separate kind so that
- * earlier versions ignore it.
- */
+/** The Docker names of a network or container, published for the other hosts. */
 export const dockerNameSchema = z.strictObject({
   /** The id of the network or endpoint. */
   id: idSchema,
@@ -213,7 +210,7 @@ export const uplinkSchema = z.strictObject({
   interface: interfaceSchema,
   hostAddress: cidrSchema,
   hostMac: macSchema,
-  /** Absent while an agent before host format 7 is running; see gateway/uplink/egress.ts. */
+  /** Absent only within the transaction that creates the uplink. */
   egress: z
     .strictObject({
       subnets: z.array(z.strictObject({ subnet: eitherCidrSchema, mode: egressModeSchema })),

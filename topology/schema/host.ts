@@ -8,6 +8,7 @@
  * reference a deleted object, and never prevents a deletion.
  */
 import { z } from 'zod'
+import { isTunnelKey } from '../tunnel-key.ts'
 import {
   cidr6Schema,
   cidrSchema,
@@ -88,8 +89,12 @@ export const zoneMemberSchema = z.strictObject({
   local: underlayAddressSchema.optional(),
 })
 
-/** A stored tunnel key. Earlier versions allocated keys above `tunnelKeyMax`, which the port's host replaces. */
-export const tunnelKeySchema = z.int().min(1).max(0xff_fffe)
+/** A port's tunnel key. */
+export const tunnelKeySchema = z
+  .int()
+  .min(1)
+  .max(0xff_fffe)
+  .refine(isTunnelKey, 'has reserved bits; omit it to allocate a free key')
 
 /** Exists while a host's agent is running and connected to the store. */
 export const hostAliveSchema = z.strictObject({
@@ -165,6 +170,8 @@ export const ephemeralKinds = [
   'hostAnswer',
   'bgpDrain',
   'workerLease',
+  // It has no lease, but is no part of the durable topology either.
+  'unreadableObject',
 ] as const
 
 /** Returns whether objects of a kind are attached to a host's lease. */

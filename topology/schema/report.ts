@@ -12,7 +12,6 @@ export const reportLimits = {
   sessions: 100,
   refused: 100,
   allowed: 200,
-  talks: 200,
 } as const
 
 const text = z.string()
@@ -31,7 +30,6 @@ export const flowSchema = z.object({
   cause: text,
   dnsNames: z.array(text).optional(),
   allowedBy: text.optional(),
-  /** These three fields are absent while an agent before host format 9 is running. */
   causeCode: text.optional(),
   deniedBy: z.array(direction).optional(),
   allowingEntries: z.array(z.object({ direction, entry: text })).optional(),
@@ -78,24 +76,16 @@ export const hostReportSchema = z.strictObject({
     .max(reportLimits.sessions),
   /** Denied traffic as in `midonet flows --dropped`, latest first. */
   refused: z.array(flowSchema.extend({ first: text })).max(reportLimits.refused),
-  /** Absent while an agent before host format 7 is running. */
-  traffic: z
-    .object({
-      /** Allowed traffic, latest first. */
-      allowed: z.array(flowSchema).max(reportLimits.allowed),
-      /** Whether `allowed` and `refused` together contain all of the host's flows. */
-      isComplete: z.boolean(),
-    })
-    .optional(),
-  /** The allowed TCP and UDP connections. They are listed only in a report without `traffic`. */
-  talks: z
-    .array(z.object({ src: text, dst: text, protocol: text, port: count }))
-    .max(reportLimits.talks),
-  /** The list of connections is incomplete. */
+  traffic: z.object({
+    /** Allowed traffic, latest first. */
+    allowed: z.array(flowSchema).max(reportLimits.allowed),
+    /** Whether `allowed` and `refused` together contain all of the host's flows. */
+    isComplete: z.boolean(),
+  }),
+  /** These two fields are always empty. Agents of host format 9 require them. */
+  talks: z.array(z.object({ src: text, dst: text, protocol: text, port: count })),
   hasMoreTalks: z.boolean(),
 })
 
 /** A host's status for the consoles on other hosts. */
 export type HostReport = z.infer<typeof hostReportSchema>
-/** The connections from one source to one destination port. */
-export type ConnectionSummary = HostReport['talks'][number]

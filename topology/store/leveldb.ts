@@ -16,6 +16,7 @@ import { existsSync } from 'node:fs'
 import { mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { ClassicLevel } from 'classic-level'
+import { storeMigration } from '../../migrations/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import { fieldsOf } from '../../values/fields.ts'
 import { StoreError } from '../error.ts'
@@ -23,10 +24,10 @@ import { type Kind, kinds } from '../model.ts'
 import { parseObject } from '../parse.ts'
 import { isEphemeral } from '../schema/host.ts'
 import { Digest } from './digest.ts'
-import { formatOf, type Migration, migrate, rejectNewer, type Stored } from './format.ts'
+import { rejectNewer, storeFormat } from './format.ts'
 import { Objects } from './objects.ts'
 import { type Journal, ReplicaStore, type Snapshot } from './replica.ts'
-import type { Change, Entry, Revision, Store } from './store.ts'
+import type { Change, Revision, Store } from './store.ts'
 
 /** The prefix of all object keys, in LevelDB and in etcd. */
 export const objectPrefix = '/midonet/v1/'
@@ -55,8 +56,8 @@ interface Meta {
 export type Written = Change & { readonly text?: string | undefined }
 
 /** Opens or creates the store in `dir`. Only one process can have it open. */
-export async function openLevelDbStore(dir: string, steps?: readonly Migration[]): Promise<Store> {
-  const { journal, snapshot } = await openJournal(dir, steps)
+export async function openLevelDbStore(dir: string): Promise<Store> {
+  const { journal, snapshot } = await openJournal(dir)
   return new ReplicaStore(journal, snapshot)
 }
 
@@ -97,14 +98,14 @@ function replicaOf(
   }
 }
 
-async function openJournal(dir: string, steps?: readonly Migration[]) {
+async function openJournal(dir: string) {
   const level = await openLevel(dir)
   try {
     const digest = new Digest()
-    const { isEarlier, ...snapshot } = await load(level, { dir, digest, steps })
-    const journal = new LevelJournal(dir, { level, digest }, formatOf(steps))
+    const { isMigrated, ...snapshot } = await load(level, dir, digest)
+    const journal = new LevelJournal(dir, { level, digest })
     const origin = await level.get(originKey)
-    if (isEarlier) await journal.overwrite(() => ({ ...snapshot, origin }))
+    if (isMigrated) await journal.overwrite(() => ({ ...snapshot, origin }))
     return { journal, snapshot, origin }
   } catch (error) {
     await level.close()
@@ -124,15 +125,13 @@ interface Opened {
 
 class LevelJournal implements Journal {
   readonly #dir: string
-  readonly #format: number
   /** Undefined while the directory cannot be opened. */
   #opened: Opened | undefined
   #isMarked: boolean
 
-  constructor(dir: string, opened?: Opened, format = formatOf()) {
+  constructor(dir: string, opened?: Opened) {
     this.#dir = dir
     this.#opened = opened
-    this.#format = format
     this.#isMarked = existsSync(join(dir, markName))
   }
 
@@ -193,7 +192,7 @@ class LevelJournal implements Journal {
   }
 
   async #commit(batch: Batch, { revision, origin, digest }: Meta): Promise<void> {
-    batch.put(formatKey, String(this.#format))
+    batch.put(formatKey, String(storeFormat))
     batch.put(revisionKey, String(revision))
     batch.put(digestKey, digest.text)
     if (origin !== undefined) batch.put(originKey, origin)
@@ -255,30 +254,35 @@ function corrupt(dir: string, what: string, cause?: unknown): StoreError {
   return new StoreError('CORRUPT', message, { cause })
 }
 
-interface Loading {
-  readonly dir: string
-  readonly digest: Digest
-  readonly steps: readonly Migration[] | undefined
-}
-
 async function load(
   level: Level,
-  { dir, digest, steps }: Loading,
-): Promise<Snapshot & { readonly isEarlier: boolean }> {
+  dir: string,
+  digest: Digest,
+): Promise<Snapshot & { readonly isMigrated: boolean }> {
   const objects = new Objects()
-  const meta = new Map<string, string>()
-  for await (const [key, value] of level.iterator({ lt: objectPrefix })) meta.set(key, value)
-  const format = readFormat(dir, meta, steps)
-  for await (const [key, value] of level.iterator({ gte: objectPrefix })) {
-    for (const { kind, value: object } of readObjects(dir, key, value, (stored) =>
-      migrate(stored, format, steps),
-    ))
-      objects.set(kind, object)
-    digest.change(key, undefined, value)
+  const meta = new Map(await level.iterator({ lt: objectPrefix }).all())
+  checkFormat(dir, meta)
+  const stored: Stored[] = []
+  for await (const [key, text] of level.iterator({ gte: objectPrefix })) {
+    stored.push(readStored(dir, key, text))
+    digest.change(key, undefined, text)
   }
-  if (meta.size === 0 && objects.count === 0) {
+  if (meta.size === 0 && stored.length === 0) {
     if (existsSync(join(dir, markName))) throw corrupt(dir, 'none of its contents can be read')
-    return { revision: 0, objects, isEarlier: false }
+    return { revision: 0, objects, isMigrated: false }
+  }
+  const migrate = storeMigration(() =>
+    stored.flatMap(({ kind, value }) => (kind === 'rule' ? [value] : [])),
+  )
+  let isMigrated = false
+  for (const { key, kind, value } of stored) {
+    const current = migrate(kind, value)
+    isMigrated ||= current !== value
+    try {
+      if (current !== undefined) objects.set(kind, parseObject(kind, current))
+    } catch (error) {
+      throw corrupt(dir, `${key}: ${errorMessage(error)}`, error)
+    }
   }
 
   const revision = Number(meta.get(revisionKey))
@@ -288,50 +292,40 @@ async function load(
   if (meta.get(digestKey) !== digest.text) {
     throw corrupt(dir, `its objects do not match revision ${revision}`)
   }
-  return { revision, objects, isEarlier: format < formatOf(steps) }
+  return { revision, objects, isMigrated }
 }
 
-/** Returns the store's format. @throws StoreError */
-function readFormat(
-  dir: string,
-  meta: ReadonlyMap<string, string>,
-  steps: readonly Migration[] | undefined,
-): number {
-  if (meta.size === 0) return formatOf(steps)
+/** @throws StoreError */
+function checkFormat(dir: string, meta: ReadonlyMap<string, string>): void {
+  if (meta.size === 0) return
   const format = Number(meta.get(formatKey))
   if (!Number.isSafeInteger(format) || format < 1)
     throw corrupt(dir, `${formatKey} is not a valid format`)
-  rejectNewer(`the store ${dir}`, format, steps)
+  rejectNewer(`the store ${dir}`, format)
   for (const key of meta.keys()) {
     if (!metaKeys.includes(key)) throw corrupt(dir, `${key} is not a known metadata key`)
   }
-  return format
 }
 
-/** Parses and migrates the value of a key. @throws StoreError */
-function readObjects(
-  dir: string,
-  key: string,
-  text: string,
-  update: (stored: Stored) => readonly Stored[],
-): readonly Entry[] {
+/** An object as it is on the disk, before its migration and validation. */
+interface Stored {
+  readonly key: string
+  readonly kind: Kind
+  readonly value: unknown
+}
+
+/** @throws StoreError */
+function readStored(dir: string, key: string, text: string): Stored {
   const [, name, id] = key.match(/^\/midonet\/v1\/([A-Za-z]+)\/(.+)$/) ?? []
+  let value: unknown
   try {
-    const value: unknown = JSON.parse(text)
-    if (name === undefined || fieldsOf(value).id !== id)
-      throw corrupt(dir, `${key} has the id ${fieldsOf(value).id}`)
-    return update({ kind: name, value }).map((stored) => entryOf(dir, key, stored))
+    value = JSON.parse(text)
   } catch (error) {
-    if (error instanceof StoreError) throw error
-    const reason = errorMessage(error)
-    throw corrupt(dir, `${key}: ${reason}`, error)
+    throw corrupt(dir, `${key}: ${errorMessage(error)}`, error)
   }
-}
-
-function entryOf(dir: string, key: string, { kind: name, value }: Stored): Entry {
+  if (name === undefined || fieldsOf(value).id !== id)
+    throw corrupt(dir, `${key} has the id ${fieldsOf(value).id}`)
   const kind = kinds.find((kind) => kind === name)
   if (kind === undefined) throw corrupt(dir, `${key} has an unknown object type`)
-  const object = parseObject(kind, value)
-  // TypeScript cannot relate the value's type to the kind.
-  return { kind, id: object.id, value: object } as Entry
+  return { key, kind, value }
 }

@@ -3,21 +3,21 @@
  * JSON: `{"kind":"bridge","value":{…}}`. Ephemeral objects are omitted, and address groups are exported with
  * complete lists.
  *
- * To reveal a truncation, the first object's line has the field `objects` and the last one has `last`. Earlier
- * versions ignore these fields, but would reject a longer header or a trailer.
+ * To reveal a truncation, the first object's line has the field `objects` and the last one has `last`.
  */
 
+import { storeMigration } from '../../migrations/store.ts'
 import { fieldsOf } from '../../values/fields.ts'
 import { listComplete } from '../address-group.ts'
 import { InvalidObjectError, StoreError, TopologyError } from '../error.ts'
-import { type Kind, kinds, type ObjectOf } from '../model.ts'
+import { type Kind, kinds } from '../model.ts'
 import { parseObject } from '../parse.ts'
 import { isEphemeral } from '../schema/host.ts'
-import { withoutEgress } from '../uplink.ts'
-import { formatOf, type Migration, migrate, rejectNewer, type Stored } from './format.ts'
+import { ClosedDevices } from '../unreadable.ts'
+import { rejectNewer, storeFormat } from './format.ts'
 import type { Draft, Entry, Reader, Store } from './store.ts'
 
-/** Kinds that earlier versions would reject. They are exported within other objects, or recreated by agents. */
+/** Kinds that are exported within other objects, or recreated by agents. */
 const omitted: readonly Kind[] = [
   'groupedAddress',
   'dockerName',
@@ -30,10 +30,11 @@ const omitted: readonly Kind[] = [
 /** The kinds that an export contains. */
 export const exportedKinds = kinds.filter((kind) => !isEphemeral(kind) && !omitted.includes(kind))
 
-/** Exports all durable objects as text. */
+/** Exports all durable objects as text. A device whose filter cannot be read is exported in the state down. */
 export function exportText(reader: Reader): string {
+  const closed = new ClosedDevices(reader)
   const all = exportedKinds.flatMap((kind) =>
-    exported(reader, kind).map((value) => ({ kind, value })),
+    listComplete(reader, kind).map((value) => ({ kind, value: closed.apply(kind, value) })),
   )
   const lines = all.map((object, at) =>
     JSON.stringify({
@@ -42,18 +43,13 @@ export function exportText(reader: Reader): string {
       ...(at === all.length - 1 && { last: true }),
     }),
   )
-  const header = `{"midonet":"topology","format":${formatOf()}}`
+  const header = `{"midonet":"topology","format":${storeFormat}}`
   return `${[header, ...lines].join('\n')}\n`
 }
 
 /** Returns the number of objects in the result of `exportText`. */
 export function countExported(text: string): number {
   return text.split('\n').length - 2
-}
-
-/** Egress modes are omitted because earlier versions reject them. The agent recovers them from the rules. */
-function exported(reader: Reader, kind: Kind): readonly ObjectOf<Kind>[] {
-  return kind === 'uplink' ? reader.list(kind).map(withoutEgress) : listComplete(reader, kind)
 }
 
 /** A parsed export. Each object matches its schema, but the topology as a whole is not validated yet. */
@@ -67,12 +63,8 @@ export interface Export {
  * Imports an export into an empty store in one transaction, and returns the number of objects.
  * @throws StoreError NOT_EMPTY, FORMAT or (with etcd) TOO_LARGE; TopologyError if the topology is invalid
  */
-export async function importText(
-  store: Store,
-  text: string,
-  steps?: readonly Migration[],
-): Promise<number> {
-  const file = readExport(text, steps)
+export async function importText(store: Store, text: string): Promise<number> {
+  const file = readExport(text)
   try {
     await store.transact((draft) => {
       requireEmpty(draft)
@@ -109,12 +101,11 @@ function requireEmpty(draft: Draft): void {
 type Fields = Readonly<Record<string, unknown>>
 
 /** Parses an export and migrates its objects. @throws StoreError code `FORMAT`; TopologyError code `INVALID` */
-export function readExport(text: string, steps?: readonly Migration[]): Export {
+export function readExport(text: string): Export {
   const [header, ...lines] = text
     .split(/\r\n?|\n/)
     .flatMap((content, at) => (content.trim() === '' ? [] : { content, line: at + 1 }))
-  const format = formatIn(header?.content ?? '')
-  rejectNewer('the topology', format, steps)
+  rejectNewer('the topology', formatIn(header?.content ?? ''))
   const objects = lines.map(({ content, line }) => {
     const fields = parseLine(content)
     if (fields !== undefined) return { fields, line }
@@ -128,16 +119,17 @@ export function readExport(text: string, steps?: readonly Migration[]): Export {
       `the file is incomplete: it has ${objects.length} of ${counted.fields.objects} objects; use a complete ` +
         `copy, or remove the field "objects" from line ${counted.line} if you deleted lines on purpose`,
     )
+  const migrate = storeMigration(() =>
+    objects.flatMap(({ fields }) => (fields.kind === 'rule' ? [fields.value] : [])),
+  )
   const entries = objects.flatMap(({ fields: { kind, value }, line }) => {
     if (typeof kind !== 'string')
       throw new StoreError(
         'FORMAT',
         `line ${line} has no "kind"; expected {"kind":"bridge","value":{…}}`,
       )
-    return migrate({ kind, value }, format, steps).map((stored) => ({
-      ...entryOf(stored, line),
-      line,
-    }))
+    const current = migrate(kind, value ?? null)
+    return current === undefined ? [] : { ...entryOf(kind, current, line), line }
   })
   return { entries, isComplete: counted !== undefined }
 }
@@ -164,7 +156,7 @@ function parseLine(content: string): Fields | undefined {
   }
 }
 
-function entryOf({ kind: name, value }: Stored, line: number): Entry {
+function entryOf(name: string, value: unknown, line: number): Entry {
   const kind = kinds.find((kind) => kind === name)
   if (kind === undefined)
     throw new TopologyError('INVALID', `line ${line}: unknown object type ${shown(name)}`)

@@ -1,7 +1,6 @@
 /** Validation of mirrors. */
 import { TopologyError } from '../error.ts'
 import type { Condition, Mirror } from '../model.ts'
-import type { Reader } from '../store/store.ts'
 import { checkCondition } from './policy.ts'
 
 /** Fields that need a connection lookup, which only chains perform. */
@@ -10,16 +9,13 @@ const chainOnlyFields = ['flow', 'icmpDataSrc', 'icmpDataDst'] as const
 const egressFields = ['outPorts', 'outPortGroup', 'dstRewritten'] as const
 
 /** Checks a mirror's target port and conditions. @throws TopologyError */
-export function checkMirror(
-  { id, device, point, conditions = [], toPort }: Mirror,
-  outcome: Reader,
-): void {
+export function checkMirror({ id, device, point, conditions = [], toPort }: Mirror): void {
   if (device?.kind === 'port' && device.id === toPort)
     throw invalid(`mirror ${id}: toPort: it is the mirrored port itself; choose another port`)
   const isIngress = point === 'preIn' || point === 'postIn'
   for (const [at, condition] of conditions.entries()) {
     const field = `condition ${at}`
-    checkCondition(`mirror ${id}: ${field}`, condition, outcome)
+    checkCondition(`mirror ${id}: ${field}`, condition)
     rejectFields(id, field, condition, chainOnlyFields, 'is not available to mirrors')
     if (isIngress) rejectFields(id, field, condition, egressFields, 'is not available at ingress')
   }

@@ -10,7 +10,7 @@ import { checkBgpNetwork, checkBgpPeer } from './bgp.ts'
 import { checkDhcpHost, checkDhcpSubnet } from './dhcp.ts'
 import { checkTunnelZone, checkZoneMember } from './host.ts'
 import { checkMirror } from './mirror.ts'
-import { checkChain, checkCondition, checkRule } from './policy.ts'
+import { checkCondition, checkRule } from './policy.ts'
 import { checkAddress, checkPool } from './pool.ts'
 import { checkPort, selectsBgpHost } from './port.ts'
 import { checkRoute, routerPortOf } from './route.ts'
@@ -27,6 +27,7 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
     case 'endpoint':
     case 'dockerName':
     case 'poolClaim':
+    case 'chain':
     case 'portGroup':
     case 'addressGroup':
     case 'groupedAddress':
@@ -52,6 +53,7 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
     case 'bgpDrain':
     case 'workerLease':
     case 'policyList':
+    case 'unreadableObject':
       return
     case 'vtep':
       checkVtep(value, outcome)
@@ -84,16 +86,13 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
       checkDhcpHost(value, outcome)
       break
     case 'traceRequest':
-      checkTraceRequest(value, outcome)
+      checkTraceRequest(value)
       break
     case 'mirror':
-      checkMirror(value, outcome)
-      break
-    case 'chain':
-      checkChain(value, outcome)
+      checkMirror(value)
       break
     case 'rule':
-      checkRule(value, outcome)
+      checkRule(value)
       break
     case 'port':
       checkPort(value, outcome)
@@ -133,8 +132,8 @@ export function dependentsOf(change: Change, outcome: Indexed): Iterable<Entry> 
 }
 
 /** The condition is evaluated at ingress, so it cannot match fields that are known only later. */
-function checkTraceRequest({ id, condition = {} }: TraceRequest, outcome: Indexed): void {
-  checkCondition(`traceRequest ${id}`, condition, outcome)
+function checkTraceRequest({ id, condition = {} }: TraceRequest): void {
+  checkCondition(`traceRequest ${id}`, condition)
   const unavailable = [
     'flow',
     'dstRewritten',

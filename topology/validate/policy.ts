@@ -3,31 +3,19 @@ import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import { portRanges } from '../../text/port-list.ts'
 import { TopologyError } from '../error.ts'
-import { baseFormat, hostsBefore, portListFormat } from '../host-format.ts'
-import type { Chain, Condition, Rule, RuleAction } from '../model.ts'
-import type { Reader } from '../store/store.ts'
-
-/** @throws TopologyError if the chain is in observe mode and a running agent does not support that mode */
-export function checkChain({ id, name, observes }: Chain, outcome: Reader): void {
-  const hosts = observes === true ? hostsBefore(outcome, baseFormat).join(', ') : ''
-  if (hosts === '') return
-  throw invalidField(
-    `chain ${name ?? id}`,
-    `${hosts} would drop traffic instead of observing it; upgrade these hosts first`,
-  )
-}
+import type { Condition, Rule, RuleAction } from '../model.ts'
 
 /** Checks a rule's condition and action. @throws TopologyError */
-export function checkRule({ id, condition = {}, action }: Rule, outcome: Reader): void {
+export function checkRule({ id, condition = {}, action }: Rule): void {
   const { serverName: _, dnsNames: _names, ...others } = condition
-  checkCondition(`rule ${id}`, id.startsWith('policy:egress:') ? others : condition, outcome)
+  checkCondition(`rule ${id}`, id.startsWith('policy:egress:') ? others : condition)
   checkFragments(id, condition, action)
   checkTargets(id, action)
   checkRedirection(id, action)
 }
 
 /** Checks a condition. `owner` names its object in messages. @throws TopologyError */
-export function checkCondition(owner: string, condition: Condition, outcome: Reader): void {
+export function checkCondition(owner: string, condition: Condition): void {
   if (condition.serverName !== undefined)
     throw invalidField(
       owner,
@@ -46,13 +34,6 @@ export function checkCondition(owner: string, condition: Condition, outcome: Rea
       throw invalidField(
         owner,
         `condition.${field}: last is before first; write ${range.last} first`,
-      )
-    // An older agent would skip the whole object, and so pass traffic that a rule denies.
-    const hosts = list.more === undefined ? '' : hostsBefore(outcome, portListFormat).join(', ')
-    if (hosts !== '')
-      throw invalidField(
-        owner,
-        `${hosts} cannot read a list of ports; upgrade these hosts first, or use one rule per port`,
       )
   }
   // Only the first fragment has ports, so a port match cannot include later fragments.

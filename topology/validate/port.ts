@@ -10,7 +10,6 @@ import {
 } from '../../packet/address.ts'
 import { isSpeakerBinding } from '../bgp.ts'
 import { TopologyError } from '../error.ts'
-import { baseFormat, hostsBefore } from '../host-format.ts'
 import type { Binding, BridgePort, Port, RouterPort } from '../model.ts'
 import {
   referenceMark,
@@ -25,7 +24,6 @@ import { checkAddresses6, checkNoOverlap6 } from './port6.ts'
 /** Checks a port's link and addresses. @throws TopologyError */
 export function checkPort(port: Port, outcome: Indexed): void {
   checkPeer(port, outcome)
-  checkReaders(port, outcome)
   switch (port.kind) {
     case 'bridge':
       checkStaticEntries(port)
@@ -39,17 +37,6 @@ export function checkPort(port: Port, outcome: Indexed): void {
       checkRouterAgainstEntries(port, outcome)
       break
   }
-}
-
-/** Rejects fields that would make a running older agent ignore the port. */
-function checkReaders(port: Port, outcome: Indexed): void {
-  const isLater =
-    port.kind === 'bridge'
-      ? port.machine !== undefined
-      : port.gratuitousArp !== undefined || port.addresses.length > 64
-  const hosts = isLater ? hostsBefore(outcome, baseFormat).join(', ') : ''
-  if (hosts !== '')
-    throw invalid(`port ${port.id}: ${hosts} cannot read it; upgrade these hosts first`)
 }
 
 function checkPeer(port: Port, outcome: Indexed): void {

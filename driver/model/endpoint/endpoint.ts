@@ -3,13 +3,11 @@
  * While a container uses it, the port is bound to the host end of a veth pair.
  */
 
-import { containerOptionNames } from '../../../names/option-names.ts'
 import { parseCidr } from '../../../packet/address.ts'
 import { groupsBypassed, groupsWithPolicy } from '../../../problems/docker.ts'
-import { allowedAddressesFormat, hostsBefore, policyFormat } from '../../../topology/host-format.ts'
 import type { Endpoint, Network, PortMapping } from '../../../topology/model.ts'
 import { otherEndpointsOf } from '../../../topology/policy/in-force.ts'
-import { dnsProxyAddress, hasLists, isEnforced } from '../../../topology/policy/list.ts'
+import { hasLists, isEnforced } from '../../../topology/policy/list.ts'
 import { hostAddressesOverlap, withoutScope } from '../../../topology/published.ts'
 import { publisherMark, staticEntryMark } from '../../../topology/references.ts'
 import { marked, poolsOverlapping, siblingsOf } from '../../../topology/referrers.ts'
@@ -20,12 +18,7 @@ import { addressId } from '../../../topology/validate/pool.ts'
 import { DriverError } from '../../error.ts'
 import { checkNeutronAddress } from '../network/neutron-network.ts'
 import { subnetOf } from '../network/subnet.ts'
-import {
-  checkPolicy,
-  checkWrittenPolicy,
-  type PolicySources,
-  resolvePolicy,
-} from '../policy/effective.ts'
+import { checkPolicy, type PolicySources, resolvePolicy } from '../policy/effective.ts'
 import { releaseHoldChains } from '../policy/hold.ts'
 import type { HostAddresses } from '../policy/host-peers.ts'
 import { leavePeerGroups } from '../policy/peers.ts'
@@ -119,9 +112,9 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
     throw new DriverError('CONFLICT', `${what}; restart the container`)
   }
   checkAddress(network, plan.address)
-  checkOptions(draft, network, endpoint)
+  checkOptions(network, endpoint)
   const rates = withDefaults(plan.rates ?? {}, readRates(network.options))
-  checkRates(draft, rates, bypassesGroups(network))
+  checkRates(rates, bypassesGroups(network))
   for (const cidr of [plan.address, plan.address6]) checkNeutronAddress(draft, network.bridge, cidr)
   draft.put('port', {
     id: plan.id,
@@ -166,25 +159,13 @@ export function bypassesGroups({ gatewayMode, internal }: Network): boolean {
   return gatewayMode === 'docker' && !internal
 }
 
-/** Rejects options that a network or the cluster cannot enforce. @throws DriverError code `INVALID_OPTION` */
-export function checkOptions(reader: Reader, network: Network, endpoint: Endpoint): void {
-  const { securityGroups, policy, writtenPolicy, allowedAddresses, usesDnsProxy } = endpoint
+/** Rejects options that a network cannot enforce. @throws DriverError code `INVALID_OPTION` */
+export function checkOptions(network: Network, { securityGroups, policy }: Endpoint): void {
   if (securityGroups !== undefined && bypassesGroups(network))
     throw new DriverError('INVALID_OPTION', `midonet: ${groupsBypassed}`)
   if (securityGroups !== undefined && hasLists(policy))
     throw new DriverError('INVALID_OPTION', `midonet: ${groupsWithPolicy}`)
-  if (writtenPolicy !== undefined) checkWrittenPolicy(reader, writtenPolicy)
-  if (policy !== undefined) checkPolicy(reader, policy, network)
-  if (allowedAddresses !== undefined)
-    checkFormat(reader, allowedAddressesFormat, containerOptionNames.allowedAddresses)
-  if (usesDnsProxy === true) checkFormat(reader, policyFormat, `the DNS server ${dnsProxyAddress}`)
-}
-
-function checkFormat(reader: Reader, format: number, feature: string): void {
-  const hosts = hostsBefore(reader, format).join(', ')
-  if (hosts === '') return
-  const what = `midonet: ${feature} requires this version of MidoNet on all hosts`
-  throw new DriverError('INVALID_OPTION', `${what}; upgrade ${hosts} first`)
+  if (policy !== undefined) checkPolicy(policy, network)
 }
 
 function hostPart(cidr: string): string {

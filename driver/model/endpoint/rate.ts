@@ -5,7 +5,6 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import { containerOptionNames } from '../../../names/option-names.ts'
-import { hostsBefore, outboundBandwidthFormat } from '../../../topology/host-format.ts'
 import { referenceMark } from '../../../topology/references.ts'
 import type { Bandwidth } from '../../../topology/schema/qos.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
@@ -77,18 +76,13 @@ export function withDefaults(own: Rates, defaults: Rates): Rates {
  * Checks that limits can be enforced. `isBypassed` is true if Docker's gateway bridge carries the external
  * traffic. @throws DriverError code `INVALID_OPTION`
  */
-export function checkRates(reader: Reader, rates: Rates, isBypassed: boolean): void {
+export function checkRates(rates: Rates, isBypassed: boolean): void {
   if (isLimited(rates) && isBypassed)
     throw new DriverError(
       'INVALID_OPTION',
       'midonet: with org.midonet.gateway=docker, external traffic would bypass the bandwidth limit; ' +
         'remove one of these options',
     )
-  if (typeof rates.ingress !== 'object') return
-  const hosts = hostsBefore(reader, outboundBandwidthFormat).join(', ')
-  if (hosts === '') return
-  const what = `midonet: ${rateKeys.ingress} requires this version of MidoNet on all hosts`
-  throw new DriverError('INVALID_OPTION', `${what}; upgrade ${hosts} first`)
 }
 
 /** Stores the policy of an endpoint that has a limit. Returns the field that applies it to the port. */

@@ -1,7 +1,6 @@
 /** The replacement of the lists, security groups and bandwidth limits of an existing endpoint. */
 
 import { isDeepStrictEqual } from 'node:util'
-import { isReadByAll, policyFormat } from '../../../topology/host-format.ts'
 import type { Endpoint, Port } from '../../../topology/model.ts'
 import { otherEndpointsOf } from '../../../topology/policy/in-force.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
@@ -44,12 +43,8 @@ export function withFilters(reader: Reader, endpoint: Endpoint, filters: Filters
   const next = { ...listed, ...(groups.length > 0 && { securityGroups: [...groups] }) }
   for (const name of groups) requireChain(reader, name)
   // The groups of a label are reported, and not rejected, on a network that bypasses them.
-  checkOptions(reader, network, groupsLabel === undefined ? next : listed)
-  checkRates(
-    reader,
-    withDefaults(filters.rates, readRates(network.options)),
-    bypassesGroups(network),
-  )
+  checkOptions(network, groupsLabel === undefined ? next : listed)
+  checkRates(withDefaults(filters.rates, readRates(network.options)), bypassesGroups(network))
   return { ...next, ...(groupsLabel !== undefined && { groupsLabel }) }
 }
 
@@ -79,8 +74,8 @@ export function hold(draft: Draft, id: string): void {
   const endpoint = draft.get('endpoint', id)
   if (endpoint === undefined || isHeld(draft, id)) return
   const network = requireNetwork(draft, endpoint.network)
-  const lists = isReadByAll(draft, policyFormat) && { policy: { ingress: [], egress: [] } }
-  replace(draft, endpoint, { ...withoutFilters(endpoint), ...lists }, () =>
+  const policy = { ingress: [], egress: [] }
+  replace(draft, endpoint, { ...withoutFilters(endpoint), policy }, () =>
     putHoldChains(draft, id, network),
   )
 }

@@ -4,7 +4,6 @@
  * next network of that name on the host.
  */
 
-import { awaitedNetworkFormat, isReadByAll } from '../../../topology/host-format.ts'
 import type { LoadBalancer, Network } from '../../../topology/model.ts'
 import { referrers } from '../../../topology/referrers.ts'
 import type { Draft, Reader, Store } from '../../../topology/store/store.ts'
@@ -16,8 +15,7 @@ export function awaitNetwork(draft: Draft, router: string, network: Network): vo
   const { awaitedNetwork: _, ...rest } = balancer
   const { host, names: [name] = [] } = draft.get('dockerName', network.id) ?? {}
   const isKnown = host !== undefined && name !== undefined
-  const canWait = isKnown && isReadByAll(draft, awaitedNetworkFormat)
-  draft.put('loadBalancer', canWait ? { ...rest, awaitedNetwork: { host, name } } : rest)
+  draft.put('loadBalancer', isKnown ? { ...rest, awaitedNetwork: { host, name } } : rest)
 }
 
 /** Returns the networks of a host whose private router has a load balancer. Their names must be stored. */

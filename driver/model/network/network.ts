@@ -85,7 +85,7 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
     options: { ...plan.options.given },
   }
   if (isNeutron) checkNeutronNetwork(draft, network)
-  checkRates(draft, readRates(network.options), bypassesGroups(network))
+  checkRates(readRates(network.options), bypassesGroups(network))
   checkOverlap(network, networksOnRouter(draft, network.router), plan.host)
   clearIdleLinks(draft, network, idle)
   // Routers report this MTU to senders on networks with a larger MTU.

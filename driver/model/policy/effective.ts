@@ -1,24 +1,14 @@
 /** The policy that an endpoint gets from its own options and the defaults, and the checks that it must pass. */
 import { policyOptionNames, requirePolicyKey } from '../../../names/option-names.ts'
-import {
-  findLongListObstacle,
-  hostsBefore,
-  policyFormat,
-  serverNameFormat,
-  storedListFormat,
-} from '../../../topology/host-format.ts'
 import type { Endpoint, Network } from '../../../topology/model.ts'
 import { type Direction, directions, EntryError } from '../../../topology/policy/entry.ts'
 import {
-  entriesOf,
   hasLists,
-  isLongList,
   isReference,
   type Policy,
   type WrittenPolicy,
 } from '../../../topology/policy/list.ts'
 import { expandList, type ListReader } from '../../../topology/policy/stored.ts'
-import type { Reader } from '../../../topology/store/store.ts'
 import { DriverError } from '../../error.ts'
 import { readFlag, readPolicy } from './options.ts'
 
@@ -78,14 +68,6 @@ function expanded(reader: ListReader, written: WrittenPolicy, direction: Directi
   }
 }
 
-/** Rejects an endpoint with `writtenPolicy` while an agent cannot read it. @throws DriverError code `INVALID_OPTION` */
-export function checkWrittenPolicy(reader: Reader, { isHostDefault }: WrittenPolicy): void {
-  const hosts = hostsBefore(reader, storedListFormat).join(', ')
-  const subject = isHostDefault ? defaultEgressSetting : 'a stored list'
-  if (hosts !== '')
-    reject(`${subject} requires this version of MidoNet on all hosts; upgrade ${hosts} first`)
-}
-
 /** Applies a network's defaults to the options of an endpoint, as written. Returns undefined if there is no policy. */
 export function effectivePolicy(
   own: Policy | undefined,
@@ -105,17 +87,9 @@ export function effectivePolicy(
 
 /** Rejects a policy that a network cannot enforce. @throws DriverError code `INVALID_OPTION` */
 export function checkPolicy(
-  reader: Reader,
   policy: Policy,
   network: Pick<Network, 'gatewayMode' | 'internal'>,
 ): void {
-  const obstacle = isLongList(policy.egress) ? findLongListObstacle(reader) : undefined
-  if (obstacle !== undefined) reject(obstacle)
-  const hasTls = entriesOf(policy, 'egress').some(({ isTls }) => isTls)
-  const hosts = hostsBefore(reader, hasTls ? serverNameFormat : policyFormat).join(', ')
-  const subject = hasTls ? 'entries with /tls' : 'network policies'
-  if (hosts !== '')
-    reject(`${subject} require this version of MidoNet on all hosts; upgrade ${hosts} first`)
   if (hasLists(policy) && network.gatewayMode === 'docker' && !network.internal)
     reject(
       "with org.midonet.gateway=docker, egress and published ports use Docker's gateway bridge and bypass " +

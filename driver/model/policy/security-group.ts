@@ -13,7 +13,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoIcmpv6 } from '../../../packet/extract.ts'
 import { updateMembers } from '../../../topology/address-group.ts'
-import { memberChains, memberSourceChain, securityGroupId } from '../../../topology/generated.ts'
+import { memberChains, securityGroupId } from '../../../topology/generated.ts'
 import type { Chain, Condition, Endpoint, Rule, RuleAction } from '../../../topology/model.ts'
 import { memberMark, referenceMark } from '../../../topology/references.ts'
 import { byName, referrers } from '../../../topology/referrers.ts'
@@ -72,9 +72,7 @@ export function joinGroups(
 export function leaveGroups(draft: Draft, endpoint: Endpoint): void {
   const names = endpoint.securityGroups ?? []
   if (names.length === 0 && endpoint.groupsLabel === undefined) return
-  // Earlier versions validated IPv6 sources in a third chain.
-  const chains = [...Object.values(memberChains(endpoint.id)), memberSourceChain(endpoint.id)]
-  releaseChains(draft, chains)
+  releaseChains(draft, Object.values(memberChains(endpoint.id)))
   const isHeldByOther = (mark: string) => {
     for (const { id } of draft.holders(mark)) if (id !== endpoint.id) return true
     return false

@@ -12,7 +12,6 @@
  */
 import { deleteCascading, partsOf } from '../../../topology/cascade.ts'
 import { isOfService, swarmPrefix } from '../../../topology/generated.ts'
-import { isReadByAll, policyFormat } from '../../../topology/host-format.ts'
 import type { Kind, Network, ObjectOf } from '../../../topology/model.ts'
 import { hostNameSchema } from '../../../topology/schema/field.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
@@ -150,7 +149,7 @@ function putService(
   const { address } = service
   const pool = poolId(service.id, network.id)
   const before = namedVipOf(draft, pool)
-  const names = isReadByAll(draft, policyFormat) ? namesOf(service, network.id) : []
+  const names = namesOf(service, network.id)
   const loadBalancer = balancerOf(draft, network.router ?? '')
   const ports = publishes(draft, network, service) ? service.ports : []
   put(draft, 'balancerPool', {

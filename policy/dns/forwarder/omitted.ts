@@ -6,7 +6,6 @@
 import type { Core } from '../../../core/core.ts'
 import type { Scope } from '../../../runtime/scope.ts'
 import { onEvent } from '../../../runtime/trigger.ts'
-import { hostsBefore, policyFormat } from '../../../topology/host-format.ts'
 import { isDnsClient } from '../../../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { siblingsOf } from '../../../topology/referrers.ts'
@@ -29,7 +28,7 @@ export function followOmitted(
         endpoints.some(({ network }) => store.get('network', network) === undefined) &&
         endpoints.some(({ id }) => isUnserved(id)),
     )
-    if (suspects.length === 0 || hostsBefore(store, policyFormat).length > 0) return
+    if (suspects.length === 0) return
     await containers.inspections.complete(suspects.map(({ id }) => id))
     const ids = suspects.flatMap(({ id, endpoints }) => {
       const servers = containers.records.get(id)?.config?.dnsServers

@@ -107,16 +107,6 @@ test('a network that arrives after its ports is written within the transaction l
   t.is(store.list('port').length, 1_300)
 })
 
-test('ports are rejected while an older agent that cannot read them is running', async (t) => {
-  const { store, sync } = await openSync()
-  await store.transact((draft) => {
-    draft.put('host', { id: 'old', name: 'old' })
-    draft.put('hostAlive', { id: 'old', since: '2026-01-01T00:00:00Z' })
-  })
-  const { p1 } = await sync.apply([red(1, 1400), port(1, 'red', '10.1.0.11')])
-  t.regex(p1 ?? '', /old cannot read it; upgrade these hosts first/)
-})
-
 test("a status is reported while it differs in Neutron, except for another driver's port", async (t) => {
   const { store, apply } = await openSync()
   const status = 'ACTIVE'

@@ -41,6 +41,7 @@ export const jobs: readonly Job[] = [
     }),
   ),
   { files: filesOf('uplink-hosts'), shards: ['install'] },
+  { files: filesOf('other-versions'), shards: ['faults'] },
   { files: filesOf('upgrade-hosts'), shards: ['install'], needs: [latestPlugin] },
   { files: filesOf('proxy-clients'), shards: ['soaks'] },
   { files: filesOf('fault-table'), shards: ['default', 'faults'] },

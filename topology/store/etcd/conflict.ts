@@ -10,9 +10,8 @@
  *   any other object or list                `wideKey`          any other object, or many       `wideKey`
  *   a list of a container kind, or much     the head
  *
- * Earlier versions compare and write only the head, with a value that starts with a hexadecimal digit. A commit that
- * does not compare the head's revision requires another value there, and the commit that replaces such a value writes
- * `wideKey`. Hosts of any versions can therefore commit at the same time.
+ * An import writes only the head, with a value that starts with a hexadecimal digit. A commit that does not compare
+ * the head's revision requires another value there, and the commit that replaces such a value writes `wideKey`.
  */
 import type { Kind } from '../../model.ts'
 import { marksOf } from '../../references.ts'
@@ -34,8 +33,8 @@ export const wideKey = `${conflictPrefix}all`
 
 /** The first characters of the head's value. `turn` is explained in turn.ts. */
 export const headMarks = { narrow: 'n', wide: 'w', turn: 'x' } as const
-/** Sorts after the values that earlier versions and imports write, and before `headMarks`. */
-const earlierEnd = 'g'
+/** Sorts after the values that imports write, and before `headMarks`. */
+const importedEnd = 'g'
 
 /** The kinds that starting and stopping containers writes. The choice affects only the speed. */
 const containerKinds: ReadonlySet<Kind> = new Set([
@@ -106,15 +105,15 @@ export function orderingOf(
   { modifiedBy, head = '', reads }: Basis,
   room: number,
 ): Ordering {
-  const followsEarlier = head < earlierEnd
-  const read = followsEarlier ? undefined : reads.keys
+  const followsImport = head < importedEnd
+  const read = followsImport ? undefined : reads.keys
   const comparesHead = read === undefined || read.size + 2 > room
-  const written = followsEarlier ? undefined : writtenKeys(changes)
+  const written = followsImport ? undefined : writtenKeys(changes)
   return {
     compare: comparesHead
       ? [{ key: headKey, modifiedBy }]
       : [
-          { key: headKey, above: earlierEnd },
+          { key: headKey, above: importedEnd },
           ...[wideKey, ...read].map((key) => ({ key, modifiedBy })),
         ],
     operations: [...(written ?? [wideKey])].map((put) => ({ put, value: '' })),
@@ -141,7 +140,7 @@ function writtenKeys(changes: readonly Change[]): ReadonlySet<string> | undefine
 
 /**
  * Returns the conflict key of an id or a mark. All hosts must agree on it, so a change of this function, of
- * `containerKinds` or of the marks needs new `headMarks` above a new `earlierEnd`.
+ * `containerKinds` or of the marks needs new `headMarks` above a new `importedEnd`.
  */
 function keyOf(name: string): string {
   let hash = 0x811c_9dc5

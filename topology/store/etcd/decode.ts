@@ -1,79 +1,117 @@
-/** Decoding of etcd keys into object changes. Values that are invalid in this version's model are ignored. */
+/** Decoding of etcd keys into object changes. A value that cannot be read yields an `unreadableObject` instead. */
 
+import { hash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
+import { type Migration, storeMigration } from '../../../migrations/store.ts'
 import type { Problem } from '../../../problems/index.ts'
 import { escapeControls } from '../../../text/escape.ts'
 import { errorMessage } from '../../../values/error.ts'
 import { TopologyError } from '../../error.ts'
-import { type Kind, kinds, type ObjectOf } from '../../model.ts'
+import { type Kind, kinds } from '../../model.ts'
 import { parseObject } from '../../parse.ts'
+import { ClosedDevices, doubtsOf } from '../../unreadable.ts'
+import { objectKey, objectPrefix } from '../leveldb.ts'
 import type { Change, Reader } from '../store.ts'
-import type { KeyValue } from './message.ts'
 
-const objectPrefix = '/midonet/v1/'
-const kindsByName: ReadonlyMap<string, Kind> = new Map(kinds.map((kind) => [kind, kind]))
+const limits = { textLength: 300 } as const
 
-/** Decodes keys, and remembers the objects that it has ignored. */
+const etcdKinds = kinds.filter((kind) => kind !== 'unreadableObject')
+const kindsByName: ReadonlyMap<string, Kind> = new Map(etcdKinds.map((kind) => [kind, kind]))
+
+interface Pair {
+  readonly key: string
+  /** Undefined when the key was deleted. */
+  readonly value: string | undefined
+}
+
+/** Converts etcd's keys to changes of the reader's objects. */
 export class ObjectDecoder {
   readonly #reader: Reader
-  /** The description of each ignored object by its key. etcd's quota bounds the size. */
-  readonly #ignored = new Map<string, string>()
 
   constructor(reader: Reader) {
     this.#reader = reader
   }
 
   get problem(): Problem | undefined {
-    const [example] = this.#ignored.values()
-    if (example === undefined) return undefined
-    return { code: 'store-objects-ignored', count: this.#ignored.size, example }
+    const all = this.#reader.list('unreadableObject')
+    const first = all.find(({ closes }) => closes.length > 0) ?? all[0]
+    if (first === undefined) return undefined
+    return {
+      code: 'store-objects-ignored',
+      count: all.length,
+      example: escapeControls(`${first.key}: ${first.reason}`),
+      closed: new ClosedDevices(this.#reader).all.length,
+    }
   }
 
-  /** Returns the changes for a key's new value (undefined if deleted). Keys of other data yield none. */
-  decode(key: string, text: string | undefined): readonly Change[] {
+  /** Returns the changes for the keys of one revision. Keys of other data yield none. */
+  decode(pairs: readonly Pair[]): readonly Change[] {
+    const migrate = storeMigration(() => this.#rulesAfter(pairs))
+    return pairs.flatMap((pair) => this.#decode(pair, migrate))
+  }
+
+  /** Returns the changes that follow when this host has replaced or deleted the values of keys. */
+  forget(pairs: readonly Pair[]): readonly Change[] {
+    return pairs.flatMap(({ key }) => this.#forget(key))
+  }
+
+  /** Returns the changes that turn the reader's objects into those of a snapshot. */
+  differences(entries: readonly Pair[]): readonly Change[] {
+    const present = new Set(entries.map(({ key }) => key))
+    const known = new Set([
+      ...etcdKinds.flatMap((kind) => this.#reader.list(kind).map(({ id }) => objectKey(kind, id))),
+      ...this.#reader.list('unreadableObject').map(({ key }) => key),
+    ])
+    const deleted = [...known].filter((key) => !present.has(key))
+    return this.decode([...deleted.map((key) => ({ key, value: undefined })), ...entries])
+  }
+
+  #decode({ key, value: text }: Pair, migrate: Migration): readonly Change[] {
     if (!key.startsWith(objectPrefix)) return []
     const slash = key.indexOf('/', objectPrefix.length)
     const kind = kindsByName.get(key.slice(objectPrefix.length, slash))
     const id = key.slice(slash + 1)
     if (slash < 0 || kind === undefined || id === '') return []
-    this.forget(key)
-    let value: ObjectOf<Kind> | undefined
+    let json: unknown
     try {
-      value = text === undefined ? undefined : parseValue(kind, id, text)
+      json = text === undefined ? undefined : migrate(kind, JSON.parse(text))
+      const value = json === undefined ? undefined : parseObject(kind, json)
+      if (value !== undefined && value.id !== id)
+        throw new TopologyError('INVALID', `it has the id ${value.id}`)
+      return [...this.#change(kind, id, value), ...this.#forget(key)]
     } catch (error) {
-      this.#ignored.set(key, escapeControls(`${kind} ${id}: ${errorMessage(error)}`))
-      return []
+      const record = parseObject('unreadableObject', {
+        id: recordId(key),
+        key,
+        reason: errorMessage(error).slice(0, limits.textLength),
+        closes: doubtsOf(this.#reader, kind, id, json),
+      })
+      return this.#change('unreadableObject', record.id, record)
     }
+  }
+
+  #forget(key: string): readonly Change[] {
+    if (this.#reader.list('unreadableObject').length === 0) return []
+    return this.#change('unreadableObject', recordId(key), undefined)
+  }
+
+  #change(kind: Kind, id: string, value: unknown): readonly Change[] {
     const before = this.#reader.get(kind, id)
-    return isDeepStrictEqual(value, before) ? [] : [changeOf(kind, id, value, before)]
+    // TypeScript cannot relate the values' type to the kind.
+    return isDeepStrictEqual(value, before)
+      ? []
+      : [Object.freeze({ kind, id, value, before }) as Change]
   }
 
-  /** Notes that this host has replaced or deleted the value of a key. */
-  forget(key: string): void {
-    this.#ignored.delete(key)
-  }
-
-  /** Returns the changes that turn the reader's objects into those of a snapshot. */
-  differences(entries: readonly KeyValue[]): readonly Change[] {
-    this.#ignored.clear()
-    const present = new Set(entries.map(({ key }) => key))
-    const deletions = kinds.flatMap((kind) =>
-      this.#reader
-        .list(kind)
-        .filter(({ id }) => !present.has(`${objectPrefix}${kind}/${id}`))
-        .map((before) => changeOf(kind, before.id, undefined, before)),
-    )
-    return [...deletions, ...entries.flatMap(({ key, value }) => this.decode(key, value))]
+  #rulesAfter(pairs: readonly Pair[]): Iterable<unknown> {
+    const rules = new Map<string, unknown>(this.#reader.list('rule').map((rule) => [rule.id, rule]))
+    const changed = pairs.filter(({ key }) => key.startsWith(objectKey('rule', '')))
+    for (const { kind, id, value } of this.decode(changed))
+      if (kind === 'rule') rules.set(id, value)
+    return rules.values()
   }
 }
 
-function parseValue<K extends Kind>(kind: K, id: string, text: string): ObjectOf<K> {
-  const value = parseObject(kind, JSON.parse(text))
-  if (value.id !== id) throw new TopologyError('INVALID', `it has the id ${value.id}`)
-  return value
-}
-
-/** TypeScript cannot relate the values' type to the kind. */
-function changeOf(kind: Kind, id: string, value: unknown, before: unknown): Change {
-  return Object.freeze({ kind, id, value, before }) as Change
+function recordId(key: string): string {
+  return hash('sha256', key)
 }

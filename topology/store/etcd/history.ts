@@ -32,7 +32,7 @@ export type History = 'same' | 'changed' | 'unknown'
 export interface Origin {
   readonly cluster: string
   readonly revision: number
-  /** The digest of the guard keys at that revision. Replicas of earlier versions lack it. */
+  /** The digest of the guard keys at that revision. Without it, a watch does not resume. */
   readonly guards?: string | undefined
 }
 

@@ -364,16 +364,17 @@ export class EtcdStore implements Store {
     let changes: readonly Change[]
     if (commit !== undefined && events.some(({ value }) => value === commit.id)) {
       commit.isApplied = true
-      changes = commit.written
-      for (const { key } of events) this.#decoder.forget(key)
+      const forgotten = this.#decoder.forget(events)
+      changes = [...commit.written, ...forgotten]
       // The deleted objects may have expired with the lease, and must not be restored.
       this.#restorer.cancel(deletedBy(commit.group))
       for (const transaction of commit.group.staged) {
         this.#publish(transaction.changes)
         if (transaction.failure === undefined) transaction.job.resolve()
       }
+      this.#publish(forgotten)
     } else {
-      changes = events.flatMap((event) => this.#decoder.decode(event.key, event.value))
+      changes = this.#decoder.decode(events)
       this.#publish(changes)
       this.#restorer.handleChanges(changes)
     }
