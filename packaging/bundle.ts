@@ -81,7 +81,11 @@ async function bundle(name: string, entry: string): Promise<readonly string[]> {
     cwd: project,
     input: { [name]: entry },
     platform: 'node',
-    resolve: { extensionAlias: { '.js': ['.js', '.ts'] } },
+    resolve: {
+      extensionAlias: { '.js': ['.js', '.ts'] },
+      // Its main file is UMD, whose imports no bundler can follow.
+      alias: { 'jsonc-parser': 'jsonc-parser/lib/esm/main.js' },
+    },
     external: Object.keys(about().dependencies),
     plugins: [adapt],
     // protobufjs and depd use it.

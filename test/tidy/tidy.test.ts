@@ -82,6 +82,9 @@ const packages: Record<string, readonly string[]> = {
   'elkjs/lib/elk-api.js': ['console/map/layout.ts'],
   'elkjs/lib/elk-worker.min.js?url': ['console/map/layout.ts'],
   'tldts-icann': ['console/map/units.ts'],
+  'jsonc-parser': ['text/json.ts', 'api-proxy/json-edit.ts', 'driver/container/directory.ts'],
+  'p-map': ['topology/', 'driver/', 'cluster/', 'container-restart/', 'policy/'],
+  shlex: ['cli/midonet/', 'diagnostics/'],
   'lru-cache': ['driver/', 'neutron/', 'vtep/', 'cluster/', 'policy/', 'traffic/', 'diagnostics/'],
   commander: ['cli/midonet/'],
 }
