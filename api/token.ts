@@ -28,13 +28,21 @@ const limits = { tokens: 1024, lengthMin: 24, lengthMax: 512 } as const
 export function readTokens(path: string): readonly Token[] {
   const mode = modeOf(path) & 0o077
   if (mode !== 0) throw invalid(path, 'the file is accessible to other users; run chmod 600 on it')
-  const tokens = decodeText(readSmallFile(path))
+  const tokens = readText(path)
     .split(/\r\n?|\n/)
     .flatMap((line, at) => readLine(path, line.trim(), at + 1))
   if (tokens.length === 0)
     throw invalid(path, 'the file contains no token; add a line `write TOKEN`')
   if (tokens.length > limits.tokens) throw invalid(path, `more than ${limits.tokens} tokens`)
   return tokens
+}
+
+function readText(path: string): string {
+  try {
+    return decodeText(readSmallFile(path))
+  } catch (error) {
+    throw invalid(path, errorMessage(error))
+  }
 }
 
 function modeOf(path: string): number {

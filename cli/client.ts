@@ -196,9 +196,9 @@ function urlOf(server: string, path: string): URL | undefined {
   return URL.canParse(path, base) ? new URL(path, base) : undefined
 }
 
-function readOption(option: string, path: string): Buffer {
+function readOption(option: string, path: string): string {
   try {
-    return readSmallFile(path)
+    return decodeText(readSmallFile(path))
   } catch (error) {
     throw new CliError('REFUSED', `cannot read ${option} ${path}: ${readFailure(error)}`)
   }
@@ -206,7 +206,7 @@ function readOption(option: string, path: string): Buffer {
 
 /** Reads the last word of the first entry, so that a line from the agent's token file also works. */
 function readSecret(path: string): string {
-  const lines = decodeText(readOption('--token-file', path)).split(/\r\n?|\n/)
+  const lines = readOption('--token-file', path).split(/\r\n?|\n/)
   const first = lines.find((line) => line.trim() !== '' && !line.trim().startsWith('#')) ?? ''
   const token = unquote(first.split(/\s#/)[0]?.trim().split(/\s+/).at(-1) ?? '')
   const foreign = describeNonAscii(token)

@@ -28,7 +28,7 @@ export function readSmallFile(path: string): Buffer {
   }
 }
 
-/** Reads and decodes a file, or the standard input for `-`. @throws InputSizeError, or an error of the file system */
+/** Reads and decodes a file, or the standard input for `-`. @throws InputSizeError, TextError or a system error */
 export async function readInput(file: string, mebibytes: number): Promise<string> {
   const parts: Buffer[] = []
   let size = 0

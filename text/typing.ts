@@ -2,7 +2,7 @@
 
 /** Control characters, and the zero-width characters that are copied along with text from web pages. */
 const invisible = /(?![\t\n\r])[\p{Cf}\p{Cc}]/gu
-/** ANSI escape sequences. */
+/** ANSI escape sequences. A browser loads this file too, so it cannot use `node:util`. */
 const colours = new RegExp(`${String.fromCharCode(27)}\\[[\\d;?]*[A-Za-z]`, 'g')
 
 /** Double and single quotation marks, each list starting with the ASCII form. */
@@ -22,11 +22,16 @@ export function unquote(word: string): string {
   return isQuoted ? word.slice(1, -1) : word
 }
 
+/** Returns the notation of Unicode for a character, such as `U+00A0`. */
+export function codePointOf(character: string): string {
+  return `U+${character.codePointAt(0)?.toString(16).toUpperCase().padStart(4, '0')}`
+}
+
 /** Describes the first character of a word that is not printable ASCII, or returns undefined if there is none. */
 export function describeNonAscii(word: string): string | undefined {
   const found = /[^!-~]/u.exec(word)
   if (found === null) return undefined
-  const code = `U+${found[0].codePointAt(0)?.toString(16).toUpperCase().padStart(4, '0')}`
+  const code = codePointOf(found[0])
   const visible = withoutInvisible(found[0]).trim()
   return `${visible === '' ? code : `"${visible}" (${code})`} at position ${found.index + 1}`
 }
@@ -35,6 +40,8 @@ export function describeNonAscii(word: string): string | undefined {
 export function closest(typed: string, words: readonly string[]): string | undefined {
   const maxDistance = Math.min(2, Math.floor(typed.length / 3))
   const candidates = words
+    // The distance is at least the difference of the lengths, and is expensive for a long word.
+    .filter((word) => Math.abs(word.length - typed.length) <= maxDistance)
     .map((word) => ({ word, distance: distanceOf(typed.toLowerCase(), word.toLowerCase()) }))
     .filter(({ distance }) => distance <= maxDistance)
     .sort((a, b) => a.distance - b.distance)

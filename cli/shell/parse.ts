@@ -127,7 +127,7 @@ function walkWords(words: readonly string[], isLenient: boolean): Walk {
   for (let index = 0; index < words.length; ) {
     const rest = words.slice(index)
     const taken = takePhrase(walk, rest) || Number(step(walk, rest[0] ?? '', rest[1]))
-    if (taken === 0) throw syntaxError(rest, suggest(walk, rest[0] ?? ''))
+    if (taken === 0) throw syntaxError(rest.map(shorten), suggest(walk, rest[0] ?? ''))
     index += taken
   }
   return walk
@@ -152,6 +152,11 @@ function takePhrase(walk: Walk, [word, object, below, port]: readonly string[]):
   if (findAttribute(last.collection, word) === undefined) return 0
   last.object = object
   return 2
+}
+
+/** Limits a word in a message, because the input may be a wrong file with one long line. */
+function shorten(word: string): string {
+  return word.length > 200 ? `${word.slice(0, 200)}...` : word
 }
 
 /** Suggests a valid word with a similar spelling. */

@@ -5,7 +5,7 @@
 import { createInterface } from 'node:readline'
 import { Readable } from 'node:stream'
 import { InputSizeError } from '../../files/input.ts'
-import { decodePieces } from '../../text/decode.ts'
+import { notUtf8 } from '../../text/decode.ts'
 import { CliError } from '../error.ts'
 import { splitWords } from '../words.ts'
 import { verbWords } from './parse.ts'
@@ -56,10 +56,12 @@ export interface ScriptLine {
 
 const lineMebibytes = 4
 
-/** Passes text on, and fails before a line without an end fills the memory. */
-async function* limitLines(pieces: AsyncIterable<string>): AsyncGenerator<string> {
+/** Decodes a stream, and fails before a line without an end fills the memory. */
+async function* decodeLimited(input: AsyncIterable<Uint8Array>): AsyncGenerator<string> {
+  const decoder = new TextDecoder()
   let length = 0
-  for await (const piece of pieces) {
+  for await (const chunk of input) {
+    const piece = decoder.decode(chunk, { stream: true })
     length = /[\r\n]/.test(piece) ? 0 : length + piece.length
     if (length > lineMebibytes * 2 ** 20)
       throw new CliError(
@@ -68,14 +70,13 @@ async function* limitLines(pieces: AsyncIterable<string>): AsyncGenerator<string
       )
     yield piece
   }
+  yield decoder.decode()
 }
 
 /** Yields the logical lines of a script as they arrive. @throws CliError */
-export async function* readScript(
-  input: AsyncIterable<Uint8Array | string>,
-): AsyncGenerator<ScriptLine> {
+export async function* readScript(input: AsyncIterable<Uint8Array>): AsyncGenerator<ScriptLine> {
   const lines = createInterface({
-    input: Readable.from(limitLines(decodePieces(input))),
+    input: Readable.from(decodeLimited(input)),
     crlfDelay: Infinity,
   })
   let number = 0
@@ -83,6 +84,7 @@ export async function* readScript(
   let hasPrompts = false
   for await (const line of lines) {
     number++
+    if (line.includes('\0')) throw new CliError('SYNTAX', `line ${number}: ${notUtf8}`)
     const isContinued = /(?:^|\s)\\\s*$/.test(line) && !/^\s*#/.test(line)
     if (isContinued) {
       begun += line.replace(/\\\s*$/, '')

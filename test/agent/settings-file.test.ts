@@ -19,7 +19,6 @@ const plain = '{ "flowLimit": 20000, "datapath": "ovs" }'
 const forms: Readonly<Record<string, string | Buffer>> = {
   'in canonical form': plain,
   'with a byte-order mark and CRLF': `\uFEFF${plain.replace(' ', '\r\n')}\r\n`,
-  'in UTF-16': Buffer.from(`\uFEFF${plain}`, 'utf16le'),
   'with comments and a trailing comma': `{\n// flows\n"flowLimit": 20000,\n"datapath": "ovs",\n}`,
   'with keys in another case': '{ "flowlimit": 20000, "DataPath": "OVS" }',
   'with variable names as keys': '{ "MIDONET_FLOW_LIMIT": "20000", "data-path": " ovs " }',
@@ -44,6 +43,8 @@ const mistakes: readonly (readonly [content: string | Buffer, expected: RegExp])
   ['{ \u201CflowLimit\u201D: 20000 }', /line 1: \u201C is not a valid quotation mark/],
   ['flowLimit: 20000', /line 1: invalid value flowLimit.*such as \{ "flowLimit": 20000 \}/],
   ['MIDONET_FLOW_LIMIT=20000', /line 1: invalid value MIDONET_FLOW_LIMIT=20000/],
+  [`{\n# flows\n"flowLimit": 20000 }`, /json: line 2: # does not start a comment; use \/\//],
+  [Buffer.from(`\uFEFF${plain}`, 'utf16le'), /json cannot be read: .*UTF-16.*save it as UTF-8$/],
   ['[]', /is not a JSON object such as/],
   ['{ "flowLimitt": 20000 }', /unknown setting flowLimitt; did you mean flowLimit\?/],
   ['{ "colour": "red" }', /unknown setting colour; see midonet agent --help/],

@@ -29,7 +29,6 @@ chain web add rule proto tcp dst-port 80-90 type accept
 
 const forms: Readonly<Record<string, string | Buffer>> = {
   'with CRLF and a byte-order mark': `\uFEFF${clean.replaceAll('\n', '\r\n')}`,
-  'in UTF-16': Buffer.from(`\uFEFF${clean}`, 'utf16le'),
   'with a comment in Latin-1': Buffer.from(`# für alle\n${clean}`, 'latin1'),
   'with prompts': clean.replaceAll(/^(?=.)/gm, 'midonet> '),
   'with prompts and output': `$ midonet-cli
@@ -92,6 +91,33 @@ test('a typing error is reported with its line and a suggestion', async (t) => {
   t.throws(() => splitWords('router create name Stra\uFFFDe'), {
     message: /save the file as UTF-8/,
   })
+})
+
+test('a script in UTF-16 is refused before its first command', async (t) => {
+  const bench = await open(t)
+  for (const mark of ['', '\uFEFF'])
+    await t.throwsAsync(play(bench, Buffer.from(mark + clean, 'utf16le')), {
+      code: 'SYNTAX',
+      message: /^line 1: .*UTF-16.*save it as UTF-8$/,
+    })
+  t.is(await bench.run('list router'), '')
+})
+
+test('a character may be split between two chunks of a script', async (t) => {
+  const input = async function* () {
+    for (const byte of Buffer.from('\uFEFFStraße\r\n€')) yield Buffer.of(byte)
+  }
+  const lines: string[] = []
+  for await (const { text } of readScript(input())) lines.push(text)
+  t.deepEqual(lines, ['Straße', '€'])
+})
+
+test('a line of 900,000 letters gets a quick and short error', async (t) => {
+  const bench = await open(t)
+  const before = process.cpuUsage()
+  const [error = ''] = await play(bench, 'a'.repeat(900_000))
+  t.true(process.cpuUsage(before).user < 5e6)
+  t.true(/^line 1: error 2: Syntax error at: a{1,200}\.\.\.$/.test(error), error.slice(0, 300))
 })
 
 test('quoted values are preserved literally', (t) => {

@@ -19,7 +19,6 @@ function save(t: ExecutionContext, content: string | Buffer): string {
 const files: Readonly<Record<string, string | Buffer>> = {
   plain: `write ${token}\n`,
   'with a byte-order mark and CRLF': `\uFEFFwrite ${token}\r\n`,
-  'in UTF-16': Buffer.from(`\uFEFFwrite ${token}\r\n`, 'utf16le'),
   'with quotes': `write "${token}"`,
   'with typographic quotes': `write \u201C${token}\u201D`,
   'in capitals, with a comment': `WRITE ${token} # of the CI`,
@@ -32,6 +31,11 @@ for (const [name, content] of Object.entries(files))
     t.is(scopeOf(tokens, `Bearer ${token}`), 'write')
     t.is(scopeOf(tokens, `Bearer ${token}x`), undefined)
   })
+
+test('a token file in UTF-16 is rejected with its name and a remedy', (t) => {
+  const file = save(t, Buffer.from(`\uFEFFwrite ${token}\r\n`, 'utf16le'))
+  t.throws(() => readTokens(file), { message: /tokens: line 1: .*UTF-16.*save it as UTF-8$/ })
+})
 
 test('a token that is sent with its quotes is accepted', (t) => {
   t.is(scopeOf(readTokens(save(t, `read "${token}"`)), `Bearer "${token}"`), 'read')

@@ -163,7 +163,7 @@ test.serial('files, standard input and mistakes', async (t) => {
   await start()
   const file = '/run/list.txt'
   const text = '\ufeff# Observed\r\nAPI.example.com:443/tls  # 41 connections\r\n\r\ndb:5432\r\n'
-  writeFileSync(`/proc/${engine.pid}/root${file}`, Buffer.from(text, 'utf16le'))
+  writeFileSync(`/proc/${engine.pid}/root${file}`, text)
   await site.policy('set', 'saved', '--file', file)
   const cli = `${midonetCommand} policy`
   const piped = await engine.run('sh', '-c', `${cli} ls saved | ${cli} set copy --file - --json`)
