@@ -5,6 +5,7 @@
  */
 import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs'
 import { dirname, join } from 'node:path'
+import { parseTree } from 'jsonc-parser'
 import { z } from 'zod'
 import { readIfExists } from '../../files/file.ts'
 import { Emitter } from '../../runtime/emitter.ts'
@@ -180,21 +181,13 @@ export function findEndpointName(
 
 /** Parses the JSON object that starts at an offset, or returns undefined if none does. */
 function parseObjectAt(bytes: Buffer, start: number): unknown {
-  let depth = 0
-  let isInString = false
-  for (let at = start; at < bytes.length; at++) {
-    const character = String.fromCharCode(bytes.readUInt8(at))
-    if (character < ' ') return undefined
-    if (isInString && character === '\\') at++
-    else if (character === '"') isInString = !isInString
-    else if (!isInString && character === '{') depth++
-    else if (!isInString && character === '}') depth--
-    if (depth > 0) continue
-    try {
-      return JSON.parse(bytes.toString('utf8', start, at + 1))
-    } catch {
-      return undefined
-    }
+  // JSON has no NUL, and the index of the next record has some.
+  const end = bytes.indexOf(0, start)
+  const text = bytes.toString('utf8', start, end < 0 ? undefined : end)
+  try {
+    // The library finds the end of the object, but it also tolerates damage.
+    return JSON.parse(text.slice(0, parseTree(text)?.length))
+  } catch {
+    return undefined
   }
-  return undefined
 }
