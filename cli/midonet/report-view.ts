@@ -1,4 +1,5 @@
 /** The text forms of the report of a run. */
+import { quote } from 'shlex'
 import type { ReportLine, RunReport } from '../../api/report.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { table } from '../../text/table.ts'
@@ -42,10 +43,8 @@ export function formatReport(report: RunReport): string {
 
 /** Returns the `--allow` options for the traffic that has passed. */
 export function formatAllowOptions(report: RunReport): readonly string[] {
-  // The brackets of an IPv6 address are special in a shell.
-  const quoted = (entry: string) => (/^[\w.:@/-]+$/.test(entry) ? entry : `'${entry}'`)
   const { entries, notes } = listOfRun(report)
-  const options = entries.map((entry) => `  --allow ${quoted(entry)}`)
+  const options = entries.map((entry) => `  --allow ${quote(entry)}`)
   const remarks = notes.map(({ message }) => `note: ${message}`)
   if (options.length === 0) return [...remarks, 'the job needs no --allow option']
   const last = options.length - 1

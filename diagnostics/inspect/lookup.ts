@@ -1,4 +1,5 @@
 /** Resolution of the name that `midonet inspect` is given. */
+import { quote } from 'shlex'
 import { ApiError } from '../../api/error.ts'
 import type { InspectRequest } from '../../api/inspect.ts'
 import type {
@@ -183,7 +184,7 @@ function describe(candidate: Candidate): string {
 function argumentsFor(candidate: Candidate, name: string, matches: readonly Candidate[]): string {
   const isUnique = (request: InspectRequest) =>
     matches.filter((other) => fits(other, request)).length === 1
-  const word = /^[\w.:/-]+$/.test(name) ? name : `'${name.replaceAll("'", "'\\''")}'`
+  const word = quote(name)
   if (isUnique({ name, type: candidate.type })) return `--type ${candidate.type} ${word}`
   if (candidate.type === 'container' && isUnique({ name, host: candidate.value.host }))
     return `--host ${candidate.value.host} ${word}`

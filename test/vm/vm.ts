@@ -20,6 +20,7 @@ import {
 } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { dirname, join } from 'node:path'
+import { quote } from 'shlex'
 import { built, cache, project } from '../../packaging/project.ts'
 import { downloaded } from '../downloads/catalog.ts'
 import { fetchDownloads } from '../downloads/fetch.ts'
@@ -163,11 +164,6 @@ umount /run/host-tmp`
 function commandScript(command: string, env: Readonly<Record<string, string>>): string {
   const settings = Object.entries(env).map(([name, value]) => `export ${name}=${quote(value)}\n`)
   return `${settings.join('')}export MIDONET_VM=1\n${command}\n`
-}
-
-/** The text as one word of a shell. */
-export function quote(text: string): string {
-  return `'${text.replaceAll("'", "'\\''")}'`
 }
 
 const kernelParameters = [

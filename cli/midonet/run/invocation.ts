@@ -69,7 +69,7 @@ export async function parseServices(
     throw new CommandError(
       `a job can have at most ${servicesMax} services; combine some in one image`,
     )
-  const { splitWords } = await import('../../words.js')
+  const { splitAsShell } = await import('./shell-words.js')
   const taken = new Set([jobAlias, 'host', 'localhost'])
   return values.map((value) => {
     const [, name, rest = ''] = /^([a-z][a-z0-9_-]{0,31})=(.*)$/s.exec(value) ?? []
@@ -81,7 +81,7 @@ export async function parseServices(
     try {
       if (taken.has(name)) throw new CommandError('the name is already in use; choose another')
       taken.add(name)
-      const parsed = parseDockerArguments(splitWords(rest.replaceAll('\\\n', '')), serviceUsage)
+      const parsed = parseDockerArguments(splitAsShell(rest), serviceUsage)
       checkOptions(parsed.options)
       if (valuesOf(parsed, 'name').length === 0) return { ...parsed, name }
       throw new CommandError(`its container is named JOB-${name}; remove --name`)

@@ -2,7 +2,9 @@
  * The commands of the guide to sandboxing, for a user who is not root. Its image is a stand-in, whose `npm` downloads
  * over TLS, tries to report, uses the database and serves a page.
  */
+
 import test from 'ava'
+import { quote } from 'shlex'
 import { examplesOf, outputPattern, readProjectFile } from '../../lab/install/manual.ts'
 import { eventually } from '../../wait.ts'
 import { asUser, getTls, SandboxWorld } from './world.ts'
@@ -26,7 +28,6 @@ test.serial('the guide to sandboxing', async (t) => {
   await world.must(`printf %s '${npm}' >npm; chmod 755 npm
     docker create --name base tools true; docker cp npm base:/bin/npm
     docker commit base node:22; docker rm base`)
-  const quote = (text: string) => `'${text.replaceAll("'", String.raw`'\''`)}'`
   const run = (commands: string) => world.sh(`${asUser} sh -ec ${quote(commands)} 2>&1`)
   let terminal: ReturnType<typeof run> | undefined
   const examples = examplesOf(page).filter(({ commands }) => !commands.includes('policy report'))
