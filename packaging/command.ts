@@ -25,7 +25,10 @@ export function run(
     stdio: ['ignore', 'pipe', 'pipe'],
   })
   if (error !== undefined)
-    throw new PackagingError('MISSING', `${command} cannot be run: ${error.message}; install it`)
+    throw new PackagingError(
+      'MISSING',
+      `${command} cannot be run: ${error.message}; install it${remedy ? `\n${remedy}` : ''}`,
+    )
   if (status === 0) return stdout
   const reason = [...stderr.trim().split('\n').slice(-5), ...(remedy ? [remedy] : [])].join('\n')
   throw new PackagingError('COMMAND', `${command} ${args.slice(0, 3).join(' ')} failed:\n${reason}`)

@@ -1,5 +1,5 @@
 /** The etcd server that the packages bundle. It comes from whichever Debian release has a suitable one. */
-import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { type Control, openIndex, parseControl, sourceOf } from './apt.ts'
 import { run } from './command.ts'
@@ -135,7 +135,8 @@ export function putEtcd(
   target: Target,
 ): readonly Component[] {
   const program = `${home}/libexec/${target.node}/etcd`
-  copyFile(join(folder, 'etcd'), join(root, program))
+  // The cached program is already stripped.
+  cpSync(join(folder, 'etcd'), join(root, program))
   copyTree(join(folder, 'notices'), join(root, documents, 'notices'), () => true)
   const sources: readonly Pick<Component, 'name' | 'version'>[] = JSON.parse(
     readFileSync(join(folder, 'sources.json'), 'utf8'),

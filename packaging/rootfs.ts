@@ -139,7 +139,7 @@ function putLibraries(to: string, { source, target }: RootfsSettings): void {
     copyFile(file, join(to, libraries, name))
     wanted.push(...neededBy(file))
   }
-  const { interpreter } = readElf(readFileSync(join(to, 'usr/bin/node')))
+  const { interpreter } = readElf(join(to, 'usr/bin/node'))
   if (interpreter === undefined)
     throw new PackagingError('INVALID', 'node has no loader; use a dynamically linked build')
   const loader = join(to, 'usr', interpreter)
@@ -149,8 +149,7 @@ function putLibraries(to: string, { source, target }: RootfsSettings): void {
 function neededBy(file: string): readonly string[] {
   const looksLike = /\.(node|so[.\d]*)$|\/(s?bin|libexec\/\w+)\/[^/.]+$|\.so\.\d/.test(file)
   if (!looksLike || file.endsWith('/midonet')) return []
-  const bytes = readFileSync(file)
-  return isElf(bytes) ? readElf(bytes).needed : []
+  return isElf(file) ? readElf(file).needed : []
 }
 
 function findLibrary(root: string, { triplet }: Target, name: string): string {

@@ -7,9 +7,7 @@ import {
   lutimesSync,
   mkdirSync,
   readdirSync,
-  readFileSync,
   readlinkSync,
-  writeFileSync,
 } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
 import { isElf, stripElf } from './elf.ts'
@@ -44,8 +42,7 @@ function firstLink(root: string, path: string): string | undefined {
 /** Copies a file, and strips it if it is an ELF file. */
 export function copyFile(from: string, to: string): void {
   mkdirSync(dirname(to), { recursive: true })
-  const bytes = readFileSync(from)
-  if (isElf(bytes)) writeFileSync(to, stripElf(bytes))
+  if (isElf(from)) stripElf(from, to)
   else copyFileSync(from, to)
 }
 

@@ -7,6 +7,7 @@ export const packageSets = {
   linters: ['flake8', 'mypy', 'shellcheck'],
   /** For every system test. */
   packages: [
+    'binutils-multiarch',
     'busybox-static',
     'containernetworking-plugins',
     'docker-compose',
