@@ -6,6 +6,7 @@
  * after a failed call. No timer runs while none is found.
  */
 
+import pMap from 'p-map'
 import type { StoppedContainer } from '../driver/engine/docker.ts'
 import type { DockerEvent } from '../driver/engine/docker-events.ts'
 import { type DockerMirror, dockerProblem } from '../driver/engine/mirror.ts'
@@ -14,7 +15,6 @@ import type { Problem } from '../problems/index.ts'
 import { idle, type Loop } from '../runtime/loop.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { onEvent, type Source } from '../runtime/trigger.ts'
-import { mapConcurrently } from '../runtime/wait.ts'
 import { awaitedHosts } from '../topology/recovery.ts'
 import type { Store } from '../topology/store/store.ts'
 import { errorMessage } from '../values/error.ts'
@@ -114,7 +114,7 @@ export class Starter {
       if (this.#actionOf(failed) === 'report-briefly' && nowMs - sinceMs >= limits.reportMs)
         this.#decide(failed, 'ignore')
     const due = [...this.#down.values()].filter((container) => this.#isDue(container))
-    await mapConcurrently(due, limits.concurrency, (container) => this.#start(container))
+    await pMap(due, (container) => this.#start(container), { concurrency: limits.concurrency })
     if (failures.length > 0) throw failures[0]
     return this.#nextPassMs()
   }
@@ -164,15 +164,18 @@ export class Starter {
       }
     }
     const found: FailedStart[] = []
-    await mapConcurrently(ids, limits.concurrency, (id) =>
-      guarded(id, async () => {
-        this.#suspects.delete(id)
-        const description = await docker.client.describe(id)
-        const failed = readFailedStart(id, description, driver)
-        if (failed !== undefined) return void found.push(failed)
-        this.#forget(id)
-        if (this.#awaitsOwner(description)) this.#suspects.add(id)
-      }),
+    await pMap(
+      ids,
+      (id) =>
+        guarded(id, async () => {
+          this.#suspects.delete(id)
+          const description = await docker.client.describe(id)
+          const failed = readFailedStart(id, description, driver)
+          if (failed !== undefined) return void found.push(failed)
+          this.#forget(id)
+          if (this.#awaitsOwner(description)) this.#suspects.add(id)
+        }),
+      { concurrency: limits.concurrency },
     )
     for (const failed of ownersFirst(found)) await guarded(failed.id, () => this.#judge(failed))
     return failures

@@ -112,18 +112,3 @@ export async function retry<Result>(
       if (!isTransient(error) || lifetime.clock.now() >= endMs) throw error
     }
 }
-
-/** Applies `work` to all items, with at most `concurrency` calls at a time. The results keep their order. */
-export async function mapConcurrently<Item, Result>(
-  items: readonly Item[],
-  concurrency: number,
-  work: (item: Item) => Promise<Result>,
-): Promise<Result[]> {
-  const results: Result[] = []
-  const queue = items.entries()
-  const take = async () => {
-    for (const [at, item] of queue) results[at] = await work(item)
-  }
-  await Promise.all(Array.from({ length: Math.min(concurrency, items.length) }, take))
-  return results
-}

@@ -2,11 +2,12 @@
  * The hosts that are dead. The containers of a host keep running while its agent is down, so an expired lease proves
  * nothing by itself. Each host therefore probes the kernels of those without a lease, and stores no result.
  */
+
+import pMap from 'p-map'
 import { Emitter } from '../runtime/emitter.ts'
 import { idle } from '../runtime/loop.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { onStore } from '../runtime/trigger.ts'
-import { mapConcurrently } from '../runtime/wait.ts'
 import { referrers } from './referrers.ts'
 import type { Store } from './store/store.ts'
 
@@ -51,7 +52,9 @@ export class Liveness {
       name: 'host-liveness',
       triggers: [onStore(store, isOfHost)],
       pass: async () => {
-        await mapConcurrently(withoutLease(), limits.concurrency, (host) => this.responds(host))
+        await pMap(withoutLease(), (host) => this.responds(host), {
+          concurrency: limits.concurrency,
+        })
         return withoutLease().length === 0 ? idle : limits.restMs
       },
     })

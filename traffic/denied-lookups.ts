@@ -54,8 +54,8 @@ export class DeniedLookups {
   readonly #dependencies: LookupDependencies
   /** By endpoint and name. A name is judged when it is reported, because its stem may follow it. */
   readonly #waiting = new Map<string, Map<string, DeniedLookup>>()
-  /** The latest names of each endpoint, whatever their verdicts, the oldest first. */
-  readonly #asked = new LRUCache<string, Set<string>>({ max: limits.containers })
+  /** The latest names of each endpoint, whatever their verdicts. */
+  readonly #asked = new LRUCache<string, LRUCache<string, true>>({ max: limits.containers })
   /** The names that each endpoint has listed in its current period. The oldest period comes first. */
   readonly #periods = new Map<string, { readonly names: Set<string>; readonly endMs: number }>()
 
@@ -111,11 +111,8 @@ export class DeniedLookups {
   }
 
   #noteAsked(endpoint: string, name: string): void {
-    const names = this.#asked.get(endpoint) ?? new Set<string>()
-    this.#asked.set(endpoint, names)
-    names.delete(name)
-    const [oldest = ''] = names.add(name)
-    if (names.size > limits.recent) names.delete(oldest)
+    const names = this.#asked.get(endpoint) ?? new LRUCache<string, true>({ max: limits.recent })
+    this.#asked.set(endpoint, names.set(name, true))
   }
 
   /** A short name with a search domain may be a real host, so only a stem with a dot counts. */

@@ -6,12 +6,13 @@
  *
  * A step is written to the membership file, and takes effect with a restart of the agent.
  */
+
+import pMap from 'p-map'
 import type { EncryptionStart } from '../../api/cluster.ts'
 import { ApiError } from '../../api/error.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
-import { mapConcurrently } from '../../runtime/wait.ts'
 import { isStoreOutage } from '../../topology/error.ts'
 import { formatRead, readersOf } from '../../topology/host-format.ts'
 import type { Host, Kind } from '../../topology/model.ts'
@@ -109,7 +110,9 @@ export class Rollout {
     }
     const hosts = store.list('host').filter(({ id }) => isAdmitted(store, id))
     return new Map(
-      await mapConcurrently(hosts, limits.calls, async (host) => [host, await ask(host)] as const),
+      await pMap(hosts, async (host) => [host, await ask(host)] as const, {
+        concurrency: limits.calls,
+      }),
     )
   }
 

@@ -1,11 +1,11 @@
 /** The settings of running containers that never reach the driver, and that are therefore reported. */
 
+import pMap from 'p-map'
 import { describeOldCompose } from '../../problems/container.ts'
 import type { Problem } from '../../problems/index.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
-import { mapConcurrently } from '../../runtime/wait.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DockerContainer } from '../engine/docker.ts'
@@ -53,7 +53,7 @@ export function startChecks(
     async pass() {
       await inspections.update(docker.containers ?? [])
       const outside = listRunning().filter((running) => hasUnreadLabels(dependencies, running))
-      await mapConcurrently(outside, 8, ({ record }) => identifier.compare(record))
+      await pMap(outside, ({ record }) => identifier.compare(record), { concurrency: 8 })
       const running = listRunning()
       findings.set([
         ...outside.map(({ record }) => findUnreadLabel(records, record)),

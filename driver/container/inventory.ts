@@ -2,9 +2,10 @@
  * The records of the containers that do not run. Compose also reconnects stopped containers without their options, and
  * Docker may drop the image of a container before its first start, so both are recorded when it is created.
  */
+
+import pMap, { pMapSettled } from 'p-map'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
-import { mapConcurrently } from '../../runtime/wait.ts'
 import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerEvent } from '../engine/docker-events.ts'
 import { type DockerMirror, dockerProblem } from '../engine/mirror.ts'
@@ -54,7 +55,7 @@ export class Inventory {
     try {
       await directory.refresh()
       if (changed === undefined) await this.#readAll()
-      else await mapConcurrently([...changed], concurrency, (change) => this.#follow(...change))
+      else await pMap([...changed], (change) => this.#follow(...change), { concurrency })
     } catch (error) {
       this.#changed = undefined
       throw error
@@ -79,10 +80,10 @@ export class Inventory {
       ...records.stored.map(({ container }) => container),
     ])
     const listed = await docker.client.allContainers()
-    await mapConcurrently(listed, concurrency, (container) => this.#add(container))
+    await visitAll(listed, (container) => this.#add(container))
     for (const { id } of listed) recorded.delete(id)
     // A container that a listing omits may still exist.
-    await mapConcurrently([...recorded], concurrency, async (id) => {
+    await visitAll(recorded, async (id) => {
       if ((await this.#describe(id)) === undefined) records.forget(id)
     })
   }
@@ -105,4 +106,13 @@ export class Inventory {
     const description = await this.#dependencies.docker.client.describe(id)
     return description === undefined ? undefined : readContainer(id, description)
   }
+}
+
+/** Throws the first error only at the end, because a container that Docker cannot describe must not hide the others. */
+async function visitAll<Item>(
+  items: Iterable<Item>,
+  visit: (item: Item) => Promise<void>,
+): Promise<void> {
+  for (const result of await pMapSettled(items, visit, { concurrency }))
+    if (result.status === 'rejected') throw result.reason
 }

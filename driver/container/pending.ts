@@ -4,13 +4,13 @@
  * the labels that have no effect. An endpoint whose filters prove invalid stays closed.
  */
 
+import pMap from 'p-map'
 import { displayName } from '../../names/names.ts'
 import type { Problem } from '../../problems/index.ts'
 import type { Findings } from '../../runtime/health.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore } from '../../runtime/trigger.ts'
-import { mapConcurrently } from '../../runtime/wait.ts'
 import { isHoldChain } from '../../topology/generated.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
@@ -113,10 +113,10 @@ export class PendingEndpoints {
       )
       .filter(({ id }) => store.get('endpoint', id)?.host === host)
     const failures: unknown[] = []
-    await mapConcurrently(
+    await pMap(
       listed.filter(({ id }) => this.#isDue(id)),
-      limits.concurrency,
       (endpoint) => this.#follow(endpoint).catch((error) => failures.push(error)),
+      { concurrency: limits.concurrency },
     )
     const ids = new Set(listed.map(({ id }) => id))
     for (const id of this.#outcomes.keys()) if (!ids.has(id)) this.#outcomes.delete(id)

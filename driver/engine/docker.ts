@@ -6,8 +6,8 @@
 
 import { existsSync } from 'node:fs'
 import type Dockerode from 'dockerode'
+import pMap from 'p-map'
 import { jobLabel, jobNameLabel, jobNetworkName, jobOfNetwork } from '../../names/job.ts'
-import { mapConcurrently } from '../../runtime/wait.ts'
 import { canonicalAddress, formatBlock, parseBlock } from '../../topology/cidr.ts'
 import { errorMessage, hasCode } from '../../values/error.ts'
 import { fieldsOf } from '../../values/fields.ts'
@@ -450,7 +450,7 @@ async function readNetworks(
     }
   }
   const ids = [...matching.map(({ id }) => id), ...expected.filter((id) => !listed.has(id))]
-  const networks = await mapConcurrently(ids, limits.concurrency, inspect)
+  const networks = await pMap(ids, inspect, { concurrency: limits.concurrency })
   return networks.filter((network) => network !== undefined)
 }
 

@@ -11,13 +11,14 @@
  * Only an open address, whose `confirmed` equals its `version`, is returned to a client without a call of the worker.
  */
 
+import { LRUCache } from 'lru-cache'
+import pMap from 'p-map'
 import { isWorkerDown } from '../../core/worker/down.ts'
 import { membersOf, type Releasable } from '../../core/worker/resolved.ts'
 import { assertInvariant } from '../../runtime/invariant.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { mapConcurrently } from '../../runtime/wait.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import { errorMessage } from '../../values/error.ts'
 import { AddressFile, type AddressLine, type NameExpiry } from './address-file.ts'
@@ -87,7 +88,7 @@ export class ResolvedAddresses {
   /** By endpoint and address, the least recently resolved first. */
   readonly #tables = new Map<string, Map<string, Stored>>()
   /** The names of the removed addresses that were allowed, by endpoint and address, the oldest first. */
-  readonly #expired = new Map<string, Map<string, readonly string[]>>()
+  readonly #expired = new Map<string, LRUCache<string, readonly string[]>>()
   /** The revoked memberships that the worker may still have. */
   #closing: readonly ResolvedAddress[] = []
   #sweeps = 0
@@ -133,7 +134,7 @@ export class ResolvedAddresses {
   }
 
   expiredNamesOf(endpoint: string, address: string): readonly string[] {
-    return this.#expired.get(endpoint)?.get(address) ?? []
+    return this.#expired.get(endpoint)?.peek(address) ?? []
   }
 
   resolvedBy(endpoint: string): readonly ResolvedName[] {
@@ -250,10 +251,10 @@ export class ResolvedAddresses {
   /** Removes the expired addresses that are not in use, unless their names still resolve to them. */
   async #sweep(): Promise<number> {
     this.#sweeps++
-    const found = await mapConcurrently(
+    const found = await pMap(
       [...this.#tables.values()],
-      limits.endpointsAtOnce,
       (table) => this.#findGone([...table.values()].filter(isExpired)),
+      { concurrency: limits.endpointsAtOnce },
     )
     const gone = found.flat()
     // A lookup may have returned an address meanwhile.
@@ -275,9 +276,9 @@ export class ResolvedAddresses {
       })
     for (const stored of chosen) stored.checkedIn = this.#sweeps
     const answers = new Map<string, ReturnType<AddressWorker['resolve']>>()
-    const areGone = await mapConcurrently(chosen, limits.rechecksAtOnce, (stored) =>
-      this.#recheck(stored, answers),
-    )
+    const areGone = await pMap(chosen, (stored) => this.#recheck(stored, answers), {
+      concurrency: limits.rechecksAtOnce,
+    })
     return chosen.filter((_, at) => areGone[at])
   }
 
@@ -445,14 +446,12 @@ export class ResolvedAddresses {
   }
 
   #noteExpired({ port, address, names }: Stored): void {
-    const expired = this.#expired.get(port) ?? new Map<string, readonly string[]>()
+    const expired = this.#expired.get(port) ?? new LRUCache({ max: limits.expired })
     this.#expired.set(port, expired)
     expired.set(
       address,
       names.map(([name]) => name),
     )
-    const [oldest = ''] = expired.keys()
-    if (expired.size > limits.expired) expired.delete(oldest)
   }
 }
 

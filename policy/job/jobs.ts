@@ -9,6 +9,7 @@ import { readdirSync, rmSync, statSync } from 'node:fs'
 import { connect, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { LRUCache } from 'lru-cache'
+import pMap from 'p-map'
 import { ApiError } from '../../api/error.ts'
 import type { JobEvent } from '../../api/job.ts'
 import type { DockerMirror } from '../../driver/engine/mirror.ts'
@@ -25,7 +26,6 @@ import type { Loop } from '../../runtime/loop.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
-import { mapConcurrently } from '../../runtime/wait.ts'
 import { errorMessage, hasCode, reportedElsewhere } from '../../values/error.ts'
 import { chooseSubnet, jobRanges } from './subnet.ts'
 
@@ -237,21 +237,25 @@ export class Jobs {
     const ids = new Set([...this.#unchecked, ...this.#straySockets()])
     this.#unchecked.clear()
     const problems: Problem[] = []
-    await mapConcurrently([...ids], limits.concurrency, async (id) => {
-      const network = jobNetworkName(id)
-      try {
-        await this.#locks.take(id, async () => {
-          if (this.#held.has(id) || (await this.#hold(id))) return
-          if (await this.#remove(id))
-            this.#scope.health.recordRepair(
-              `the job ${network} was removed, because its command has ended`,
-            )
-        })
-      } catch (error) {
-        this.#unchecked.add(id)
-        problems.push({ code: 'job-cleanup-failed', network, reason: errorMessage(error) })
-      }
-    })
+    await pMap(
+      [...ids],
+      async (id) => {
+        const network = jobNetworkName(id)
+        try {
+          await this.#locks.take(id, async () => {
+            if (this.#held.has(id) || (await this.#hold(id))) return
+            if (await this.#remove(id))
+              this.#scope.health.recordRepair(
+                `the job ${network} was removed, because its command has ended`,
+              )
+          })
+        } catch (error) {
+          this.#unchecked.add(id)
+          problems.push({ code: 'job-cleanup-failed', network, reason: errorMessage(error) })
+        }
+      },
+      { concurrency: limits.concurrency },
+    )
     this.#findings.set(problems)
     return problems.length > 0 ? limits.retryMs : limits.strayMs
   }

@@ -9,7 +9,7 @@
  * - Independence: while the agent is down, everything continues, also through a VIP, except what the manual lists.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { mapConcurrently } from '../../../runtime/wait.ts'
+import pMap from 'p-map'
 import { hostAddress } from '../engine.ts'
 import type { Talk } from '../traffic/sockets.ts'
 import { type Application, namesOf, networkOf } from './application.ts'
@@ -203,11 +203,15 @@ export class Invariants {
       (path) => mustWork(application, path) && !working.has(keyOf(path)),
     )
     const lookups = new Map<string, Promise<string | undefined>>()
-    const failures = await mapConcurrently(paths, limits.pending, async (path) => {
-      const failure = await this.#use(path, lookups)
-      if (failure === undefined) working.add(keyOf(path))
-      return failure ?? []
-    })
+    const failures = await pMap(
+      paths,
+      async (path) => {
+        const failure = await this.#use(path, lookups)
+        if (failure === undefined) working.add(keyOf(path))
+        return failure ?? []
+      },
+      { concurrency: limits.pending },
+    )
     return [
       ...missing.map(({ name }) => `${name} does not run on its networks`),
       ...failures.flat(),
