@@ -17,6 +17,11 @@ test('messages are parsed wherever the stream is split, whatever their strings c
   }
 })
 
+test('a port description in Latin-1 does not end the session', (t) => {
+  const bytes = Buffer.from('{"a":"café"}{"b":1}', 'latin1')
+  t.deepEqual(new JsonStream(100).take(bytes), [{ a: 'caf\uFFFD' }, { b: 1 }])
+})
+
 test('invalid or oversized JSON is rejected', (t) => {
   for (const text of ['SSH-2.0', '{nothing}', `{"a":"${'a'.repeat(100)}`])
     t.throws(() => new JsonStream(100).take(Buffer.from(text)), { code: 'PROTOCOL' })
