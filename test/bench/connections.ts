@@ -11,25 +11,25 @@ import type { Row } from './row.ts'
 const vip = '203.0.113.7'
 
 /** Measures the single-host rows of `conn` with the default settings. */
-export function benchConnections(): Promise<Row[]> {
-  return onEngine(async (engine, same, peer) =>
-    measureWays(engine, await waysInside(engine, same, peer), 'conn-upcalls'),
-  )
-}
-
-/** Measures the rows for egress and published ports. */
-export function benchOutside(): Promise<Row[]> {
-  return onEngine(async (engine, same, peer) => {
-    const outside = serveOutside(engine, same, peer)
-    const ways = await waysOutside(engine, ...outside)
-    const standing = await benchStanding(engine, ...outside)
-    return [...standing, ...(await measureWays(engine, ways, 'conn-upcalls-outside'))]
+export function benchConnections(): AsyncGenerator<Row> {
+  return onEngine(async function* (engine, same, peer) {
+    yield* measureWays(engine, await waysInside(engine, same, peer), 'conn-upcalls')
   })
 }
 
-async function onEngine(
-  measure: (engine: Engine, same: Pair, peer: Pair) => Promise<Row[]>,
-): Promise<Row[]> {
+/** Measures the rows for egress and published ports. */
+export function benchOutside(): AsyncGenerator<Row> {
+  return onEngine(async function* (engine, same, peer) {
+    const outside = serveOutside(engine, same, peer)
+    const ways = await waysOutside(engine, ...outside)
+    yield* await benchStanding(engine, ...outside)
+    yield* measureWays(engine, ways, 'conn-upcalls-outside')
+  })
+}
+
+async function* onEngine(
+  measure: (engine: Engine, same: Pair, peer: Pair) => AsyncGenerator<Row>,
+): AsyncGenerator<Row> {
   const engine = await Engine.start()
   try {
     const network = ['network', 'create', '--driver']
@@ -39,26 +39,25 @@ async function onEngine(
     await engine.mustDocker(...network, 'bridge', '--subnet', '10.3.0.0/24', 'plain')
     const same = await pairTo(engine, await start(engine, 'bench-a', 'bench1'), 'same', 'bench1')
     const peer = await pairTo(engine, await start(engine, 'bench-p', 'plain'), 'peer', 'plain')
-    return await measure(engine, same, peer)
+    yield* measure(engine, same, peer)
   } finally {
     await engine.close()
   }
 }
 
-/** Returns a row for each path, and a row called `name` for the highest number of upcalls. */
-export async function measureWays(
+/** Yields a row for each path, and a row called `name` for the highest number of upcalls. */
+export async function* measureWays(
   engine: Engine,
   ways: readonly Way[],
   name: string,
-): Promise<Row[]> {
-  const rows: Row[] = []
+): AsyncGenerator<Row> {
   const upcalls = new Map<string, number>()
   for (const way of ways) {
     const { measure, ours, peer, goal } = way
-    rows.push(row(way.name, '1/s', await compare(measure, [ours, peer]), ours, peer, goal))
+    yield row(way.name, '1/s', await compare(measure, [ours, peer]), ours, peer, goal)
     upcalls.set(way.name, await countUpcalls(engine, way))
   }
-  return [...rows, worstOf(name, upcalls)]
+  yield worstOf(name, upcalls)
 }
 
 async function waysInside(engine: Engine, same: Pair, peer: Pair): Promise<Way[]> {

@@ -14,8 +14,10 @@ import { fill, host } from './trace.ts'
 const ports = 5_000
 const rounds = 7
 
-export async function benchConsole(): Promise<Row[]> {
-  return [...(await pictures()), await firstMap(), await scrapeCost()]
+export async function* benchConsole(): AsyncGenerator<Row> {
+  yield* await pictures()
+  yield await firstMap()
+  yield await scrapeCost()
 }
 
 /** Measures from the request for the page until the map of ten applications is drawn, without any cache. */

@@ -35,27 +35,23 @@ export interface Pair {
 export type Measure = (pair: Pair) => Promise<number>
 
 /** Measures all rows that require Docker. */
-export async function benchDocker(): Promise<Row[]> {
+export async function* benchDocker(): AsyncGenerator<Row> {
   const engine = await Engine.start()
   try {
     const { ours, routed, peer, bare, line } = await makePairs(engine)
+    const limits = Object.entries({ limit: bare, line })
     const tcp = await compare(tcpStream(engine), [ours, routed, peer, bare, line])
+    yield row('tcp-stream', 'Gbit/s', tcp, ours, peer, 1.15)
+    yield row('tcp-stream-routed', 'Gbit/s', tcp, routed, peer, 0.95)
+    yield* limits.map(([name, other]) => row(`${name}-stream`, 'Gbit/s', tcp, ours, other, 0.95))
     const udp = await compare(smallUdp(engine), [ours, peer, bare, line])
+    yield row('udp-small', 'packet/s', udp, ours, peer, 1.6)
+    yield* limits.map(([name, other]) => row(`${name}-udp`, 'packet/s', udp, ours, other, 0.95))
     const rr = await compare(roundTrips(engine), [ours, routed, peer, bare, line])
-    const attach = await compareAttach('attach', engine, 'bench1', 'plain')
-    return [
-      row('tcp-stream', 'Gbit/s', tcp, ours, peer, 1.15),
-      row('udp-small', 'packet/s', udp, ours, peer, 1.6),
-      row('rr', '1/s', rr, ours, peer, 1.25),
-      row('tcp-stream-routed', 'Gbit/s', tcp, routed, peer, 0.95),
-      row('rr-routed', '1/s', rr, routed, peer, 0.95),
-      attach,
-      ...Object.entries({ limit: bare, line }).flatMap(([name, other]) => [
-        row(`${name}-stream`, 'Gbit/s', tcp, ours, other, 0.95),
-        row(`${name}-rr`, '1/s', rr, ours, other, 0.95),
-        row(`${name}-udp`, 'packet/s', udp, ours, other, 0.95),
-      ]),
-    ]
+    yield row('rr', '1/s', rr, ours, peer, 1.25)
+    yield row('rr-routed', '1/s', rr, routed, peer, 0.95)
+    yield* limits.map(([name, other]) => row(`${name}-rr`, '1/s', rr, ours, other, 0.95))
+    yield await compareAttach('attach', engine, 'bench1', 'plain')
   } finally {
     await engine.close()
   }

@@ -12,7 +12,7 @@ const seed = 1
 const duration = { peer: null, better: 'lower' } as const
 
 /** Measures from the end of a fault until all agents are current and all endpoints reach each other. */
-export async function benchFaults(): Promise<Row[]> {
+export async function* benchFaults(): AsyncGenerator<Row> {
   const world = await FaultWorld.open({ isSecure: true, hasClocks: true })
   try {
     const writers = new Writers(world.hosts, seed)
@@ -37,11 +37,9 @@ export async function benchFaults(): Promise<Row[]> {
     }
     const expiring = hostFaults.filter(({ canExpireLease }) => canExpireLease)
     const short = await worst(hostFaults, outages.short)
+    yield { name: 'fault-recovery', unit: 'ms, worst', ours: short, goal: 1_000, ...duration }
     const long = await worst(expiring, outages.long)
-    return [
-      { name: 'fault-recovery', unit: 'ms, worst', ours: short, goal: 1_000, ...duration },
-      { name: 'fault-recovery-lease', unit: 'ms, worst', ours: long, goal: 2_000, ...duration },
-    ]
+    yield { name: 'fault-recovery-lease', unit: 'ms, worst', ours: long, goal: 2_000, ...duration }
   } finally {
     await world.close()
   }

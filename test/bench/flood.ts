@@ -29,7 +29,7 @@ import { portCount } from './socket-address.ts'
 const load = new URL('flood-load.js', import.meta.url).pathname
 
 /** Measures the rows `flood-others-…` and `scan-others-…`. */
-export async function benchFlood(): Promise<Row[]> {
+export async function* benchFlood(): AsyncGenerator<Row> {
   const engine = await Engine.start()
   try {
     await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.1.0.0/24', 'one')
@@ -45,8 +45,8 @@ export async function benchFlood(): Promise<Row[]> {
     const measure = (name: string, first: number, count: number) =>
       measureBeside(engine, calm, attack.client, name, [...addresses, `${first}`, `${count}`])
     // The scan runs first, because the flood exhausts the flooder's connection limit.
-    const scan = await measure('scan', 1, 65_535)
-    return [...(await measure('flood', firstPort, 2 * portCount)), ...scan]
+    yield* await measure('scan', 1, 65_535)
+    yield* await measure('flood', firstPort, 2 * portCount)
   } finally {
     await engine.close()
   }

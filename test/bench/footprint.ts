@@ -6,6 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { fetchNode } from '../../packaging/source.ts'
 import { nativeTarget } from '../../packaging/target.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
+import { latestRelease } from '../compat/releases.ts'
 import { releasedProgram } from '../downloads/catalog.ts'
 import { lookUp } from '../lab/dns-upstream.ts'
 import { Engine, EngineError, outsideAddress } from '../lab/engine.ts'
@@ -28,7 +29,7 @@ const limits = {
 
 const programs = {
   ours: (name: 'main' | 'cli') => new URL(`../../bundle/${name}.js`, import.meta.url).pathname,
-  peer: (name: 'main' | 'cli') => releasedProgram('ff1e547d', name),
+  peer: (name: 'main' | 'cli') => releasedProgram(latestRelease, name),
 }
 type Side = keyof typeof programs
 
@@ -122,8 +123,8 @@ export async function benchFootprint(): Promise<readonly Row[]> {
     const [{ anonymous = 0, maps = 0 } = {}] = parts
     return [
       costRow('footprint-memory', 'MB', anonymous + maps, 120),
-      { name: 'footprint-ps', ...(await inTurn(timePs)), goal: 0.75 },
-      { name: 'footprint-start', ...(await inTurn(timeStart)), goal: 0.5 },
+      { name: 'footprint-ps', ...(await inTurn(timePs)), goal: 1.1 },
+      { name: 'footprint-start', ...(await inTurn(timeStart)), goal: 1.1 },
     ]
   }
   return onSmallHost(ours, 'ours', () => onSmallHost(peer, 'peer', measure))

@@ -18,7 +18,7 @@ interface FlowLoad {
 }
 
 /** Compares flow setup, first-packet latency, memory and adoption with ovs-vswitchd in one guest. */
-export async function benchOvs(): Promise<Row[]> {
+export async function* benchOvs(): AsyncGenerator<Row> {
   const loads: FlowLoad[] = []
   for (const args of ['ours', 'peer', 'ours acl', 'peer acl', 'ours adopt']) {
     const [line] = await jsonLines(`node build/test/guest/flow-load.js ${args}`)
@@ -28,10 +28,9 @@ export async function benchOvs(): Promise<Row[]> {
   if (!ours || !peer || !oursAcl || !peerAcl || !adopt)
     throw new BenchError('a guest printed no result')
   const lower = { peer: null, better: 'lower' } as const
-  return [
+  yield* [
     versus('ovs-new-flows', 'flows/s', ours.flowsPerSecond, peer.flowsPerSecond, 1.5, 'higher'),
     versus('ovs-first-packet', 'us', ours.firstPacketUs, peer.firstPacketUs, 1, 'lower'),
-    ...(await benchSteady()),
     versus(
       'ovs-acl-new-flows',
       'flows/s',
@@ -43,6 +42,7 @@ export async function benchOvs(): Promise<Row[]> {
     { name: 'ovs-memory', unit: 'MB', ours: adopt.rssMb, goal: 100, ...lower },
     { name: 'ovs-adopt', unit: 'ms', ours: adopt.adoptMs, goal: 2000, ...lower },
   ]
+  yield* await benchSteady()
 }
 
 /**

@@ -34,7 +34,7 @@ type Measure = (pair: Pair) => Promise<number>
 const ours: Pair = { client: 'a', server: 'b', address: '10.1.0.3' }
 const peer: Pair = { client: 'p', server: 'q', address: '10.9.0.3' }
 
-export async function benchHosts(): Promise<Row[]> {
+export async function* benchHosts(): AsyncGenerator<Row> {
   const hosts = await Hosts.open({ count: 2 })
   const servers: ChildProcess[] = []
   try {
@@ -46,11 +46,9 @@ export async function benchHosts(): Promise<Row[]> {
         start(server, 'taskset', '-c', receiveCpu, process.execPath, udpLoad, 'receive', 'awake'),
       )
     }
-    return [
-      await row('hosts-tcp-stream', 'Gbit/s', 0.9, tcpStream),
-      await row('hosts-rr', '1/s', 0.9, roundTrips),
-      await row('hosts-udp-small', 'packet/s', 1, smallUdp, slices),
-    ]
+    yield await row('hosts-tcp-stream', 'Gbit/s', 0.9, tcpStream)
+    yield await row('hosts-rr', '1/s', 0.9, roundTrips)
+    yield await row('hosts-udp-small', 'packet/s', 1, smallUdp, slices)
   } finally {
     for (const server of servers) server.kill()
     await hosts.close()

@@ -18,7 +18,7 @@ const lists = ['ingress=proxy:8080', 'egress=db:5432 api.example.com:443 *.examp
 const dockerResolver = '127.0.0.11'
 
 /** Measures the rows of `policy`. */
-export async function benchPolicy(): Promise<Row[]> {
+export async function* benchPolicy(): AsyncGenerator<Row> {
   const engine = await Engine.start([], {}, (engine) => setResolvers(engine, outsideAddress))
   const upstream = new MockUpstream()
   try {
@@ -30,11 +30,11 @@ export async function benchPolicy(): Promise<Row[]> {
     await engine.sleeper('db', 'ruled')
     await engine.sleeper('idle', 'open')
     // No other container uses the DNS proxy yet, so each of these starts also starts the proxy.
-    const first = await compareStart('policy-start-first', engine, lingerMs)
-    const connections = await compareConnections(engine)
-    const starts = await compareStart('policy-start', engine)
-    const labelled = await compareLabelledStart(engine)
-    return [...connections, ...(await compareLookups(engine, upstream)), starts, labelled, first]
+    yield await compareStart('policy-start-first', engine, lingerMs)
+    yield* compareConnections(engine)
+    yield await compareStart('policy-start', engine)
+    yield await compareLabelledStart(engine)
+    yield* await compareLookups(engine, upstream)
   } finally {
     upstream.close()
     await engine.close()
@@ -58,7 +58,7 @@ async function compareLabelledStart(engine: Engine): Promise<Row> {
 }
 
 /** Both ends have a list of 100 entries of mixed kinds, of which only the last allows the connections. */
-async function compareConnections(engine: Engine): Promise<Row[]> {
+async function* compareConnections(engine: Engine): AsyncGenerator<Row> {
   const attachment = (direction: 'ingress' | 'egress', peer: string) => {
     const kinds = (at: number) => [
       `10.9.${at}.0/24`,
@@ -76,7 +76,7 @@ async function compareConnections(engine: Engine): Promise<Row[]> {
   const ours = await pairTo(engine, client, 'server', attachment('ingress', 'client'))
   const peer = await pairTo(engine, await start(engine, 'bench-p', 'plain'), 'peer', 'plain')
   const way = { name: 'conn-policy', measure: newConnections(engine), ours, peer, goal: 1 }
-  return measureWays(engine, [way], 'conn-policy-upcalls')
+  yield* measureWays(engine, [way], 'conn-policy-upcalls')
 }
 
 /** Returns the median time that the proxy adds to a lookup through Docker's resolver on Docker's bridge. */

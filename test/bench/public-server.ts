@@ -13,7 +13,7 @@ const cases = [
   [2_000, 3],
 ] as const
 
-export async function benchPublicServer(): Promise<readonly Row[]> {
+export async function* benchPublicServer(): AsyncGenerator<Row> {
   const engine = await Engine.start()
   let server: Sockets | undefined
   try {
@@ -36,7 +36,6 @@ export async function benchPublicServer(): Promise<readonly Row[]> {
       return (100 * (Usage.ofAgent(engine).cpuMs - before)) / limits.roundMs
     }
     await sleep(limits.restMs)
-    const rows: Row[] = []
     for (const [rate, goal] of cases) {
       let ours = 0
       let peer = 0
@@ -45,9 +44,8 @@ export async function benchPublicServer(): Promise<readonly Row[]> {
         ours += (await measure(rate, () => crowdAddress(++clients))) / limits.rounds
       }
       const name = `public-server-${rate}`
-      rows.push({ name, unit: '% of a core', ours, peer, goal: goal / peer, better: 'lower' })
+      yield { name, unit: '% of a core', ours, peer, goal: goal / peer, better: 'lower' }
     }
-    return rows
   } finally {
     server?.close()
     await engine.close()

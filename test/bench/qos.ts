@@ -5,7 +5,7 @@ import type { Row } from './row.ts'
 
 const limitMbps = 50
 
-export async function benchQos(): Promise<Row[]> {
+export async function* benchQos(): AsyncGenerator<Row> {
   const stage = new ServiceStage(await Engine.open(), 'ebpf')
   try {
     await stage.furnish()
@@ -16,7 +16,8 @@ export async function benchQos(): Promise<Row[]> {
       const ours = (8 * bytes) / seconds / 1e6
       return { name, unit: 'Mbit/s', ours, peer: limitMbps, goal: 0.8, better: 'higher' }
     }
-    return [await row('qos-udp', '-u -b 150M'), await row('qos-tcp', '')]
+    yield await row('qos-udp', '-u -b 150M')
+    yield await row('qos-tcp', '')
   } finally {
     await stage.close()
   }

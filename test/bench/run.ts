@@ -5,7 +5,9 @@
  * measured only when it is named. `inside`, `outside`, `flood` and `first` are the parts of `conn`.
  */
 
-import { mkdirSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { built } from '../../packaging/project.ts'
+import { latestPlugin } from '../compat/releases.ts'
 import type { Download } from '../downloads/catalog.ts'
 import { fetchDownloads } from '../downloads/fetch.ts'
 import { benchBgp } from './bgp.ts'
@@ -41,6 +43,7 @@ import { benchPolicy } from './policy.ts'
 import { benchPreparation } from './preparation.ts'
 import { benchPublicServer } from './public-server.ts'
 import { benchQos } from './qos.ts'
+import { formatRow, heading, saveRow } from './report.ts'
 import type { Row } from './row.ts'
 import { benchSandbox } from './sandbox.ts'
 import { benchChurn } from './scale.ts'
@@ -61,7 +64,8 @@ interface Bench {
   /** The names that select the benchmark. */
   readonly names: readonly string[]
   readonly needs?: readonly Download[]
-  readonly run: () => readonly Row[] | Promise<readonly Row[]>
+  /** A benchmark with several measurements yields the rows of each, so that an interruption does not lose them. */
+  readonly run: () => readonly Row[] | Promise<readonly Row[]> | AsyncIterable<Row>
 }
 
 const benches: readonly Bench[] = [
@@ -87,7 +91,7 @@ const benches: readonly Bench[] = [
   },
   { names: ['growth', 'growth-cni'], needs: ['packages'], run: () => benchAttachmentGrowth() },
   { names: ['idle'], needs: ['packages'], run: benchIdle },
-  { names: ['footprint'], needs: ['packages', 'plugin-ff1e547d'], run: benchFootprint },
+  { names: ['footprint'], needs: ['packages', latestPlugin], run: benchFootprint },
   { names: ['writes'], needs: ['packages'], run: benchWrites },
   { names: ['endurance'], needs: ['packages'], run: benchEndurance },
   { names: ['scale'], needs: ['packages'], run: benchScale },
@@ -144,52 +148,17 @@ const chosen =
   asked.length === 0
     ? benches
     : known.filter(({ names }) => names.some((name) => asked.includes(name)))
-const rows: Row[] = []
+console.log(heading)
 for (const { names, needs = [], run } of chosen) {
   try {
     fetchDownloads(needs)
-    rows.push(...(await run()))
+    for await (const row of await run()) {
+      saveRow(row, join(built, 'bench.json'))
+      console.log(formatRow(row))
+    }
   } catch (error) {
-    // A failure must not discard the results of the other benchmarks.
+    // A failure must not prevent the other benchmarks.
     console.error(`${names.join(', ')}: not measured:`, error)
     process.exitCode = 1
   }
-}
-print(rows)
-const folder = new URL('../../', import.meta.url)
-mkdirSync(folder, { recursive: true })
-writeFileSync(new URL('bench.json', folder), `${JSON.stringify(rows, null, 2)}\n`)
-
-function print(measured: readonly Row[]): void {
-  const table = [
-    ['row', 'unit', 'ours', 'peer', 'ratio', 'goal', ''],
-    ...measured.map(({ name, unit, ours, peer, goal, better }) => {
-      const ratio = peer === null ? ours : ours / peer
-      const met = better === 'higher' ? ratio >= goal : ratio <= goal
-      const sign = better === 'higher' ? '>=' : '<='
-      return [
-        name,
-        unit,
-        figure(ours),
-        figure(peer),
-        figure(ratio),
-        `${sign} ${goal}`,
-        met ? 'met' : 'MISSED',
-      ]
-    }),
-  ]
-  const widths =
-    table[0]?.map((_, column) => Math.max(...table.map((row) => row[column]?.length ?? 0))) ?? []
-  for (const row of table)
-    console.log(
-      row
-        .map((cell, column) => cell.padEnd(widths[column] ?? 0))
-        .join('  ')
-        .trimEnd(),
-    )
-}
-
-function figure(value: number | null): string {
-  if (value === null) return '-'
-  return value >= 1000 ? Math.round(value).toLocaleString('en') : value.toPrecision(4)
 }

@@ -13,13 +13,11 @@ const churns: Readonly<Record<string, Churn>> = {
   'churn-shared-parallel': { ...shared, parallel: 4 },
 }
 
-export async function benchChurn(): Promise<Row[]> {
-  const rows: Row[] = []
+export async function* benchChurn(): AsyncGenerator<Row> {
   for (const [name, churn] of Object.entries(churns)) {
     const figures = await measureChurn(churnHosts, churn)
     console.log(name, figures)
     const unit = `containers/s, ${churnHosts} hosts (model)`
-    rows.push({ name, unit, ours: figures.rate, peer: null, goal: 400, better: 'higher' })
+    yield { name, unit, ours: figures.rate, peer: null, goal: 400, better: 'higher' }
   }
-  return rows
 }

@@ -17,23 +17,23 @@ const manyUsers = 50
 const quietMs = 1_500
 
 /** Measures the rows of `stored-lists`. Jobs with separate networks are the worst case, because they share no chain. */
-export async function benchStoredLists(): Promise<Row[]> {
+export async function* benchStoredLists(): AsyncGenerator<Row> {
   const cluster = await DockerCluster.open(2, { prepare: SandboxSite.prepare })
   const [near, far] = [cluster.engine(0), cluster.engine(1)]
   const site = await SandboxSite.open(far)
   try {
     const entries = Array.from({ length: names }, (_, at) => `api${at}.example.com:443`)
     await site.policy('set', 'job', ...entries)
-    const rows: Row[] = []
-    for (const [name, count, networks] of [
+    const cases = [
       ['list-change', 1, 1],
       ['list-change-replicas', manyUsers, 1],
       ['list-change-jobs', manyUsers, manyUsers],
-    ] as const) {
+    ] as const
+    for (const [index, [name, count, networks]] of cases.entries()) {
       const users = Array.from({ length: count }, (_, at) => `${name}-${at}`)
       for (const [at, user] of users.entries()) {
         if (at < networks) {
-          const subnet = `10.${rows.length + 1}.${at}.0/24`
+          const subnet = `10.${index + 1}.${at}.0/24`
           await far.mustDocker('network', 'create', '-d', 'midonet', '--subnet', subnet, user)
         }
         // The ingress list stops the server's retransmissions, which would count as the stream.
@@ -45,10 +45,9 @@ export async function benchStoredLists(): Promise<Row[]> {
       const times: number[] = []
       for (let round = 0; round < rounds; round++) times.push(await revoke(near, clients))
       console.log(`${name}: ${times.map(Math.round).join(' ')} ms`)
-      rows.push({ name, unit: 'ms', ours: median(times), peer: null, goal: 1_000, better: 'lower' })
+      yield { name, unit: 'ms', ours: median(times), peer: null, goal: 1_000, better: 'lower' }
       await far.mustDocker('rm', '-f', ...users)
     }
-    return rows
   } finally {
     site.close()
     await cluster.close()
