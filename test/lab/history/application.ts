@@ -40,8 +40,6 @@ export interface Application {
   readonly networks: readonly Network[]
   /** The entries of the stored lists, to which the lists refer as `@NAME`. */
   readonly storedLists?: Readonly<Record<string, readonly string[]>>
-  /** Whether all releases support it: a service has one network and no labels, and no internal list has DNS names. */
-  readonly isForRelease?: boolean
 }
 
 const networkNames = ['front', 'back', 'data']
@@ -118,15 +116,11 @@ export function drawList(
   const others = Array.from({ length: 1 + random.below(3) }, () =>
     choose(random, random.below(5) === 0 ? subnets : externalPeers[direction]),
   )
-  const isAccepted = (peer: string) =>
-    !(application.isForRelease && network.isInternal && peer.includes('example'))
   // The services of a real application share dependencies, so that their lookups and connections interact.
-  const shared = direction === 'egress' && kind > 5 ? ['api.example.com:80'].filter(isAccepted) : []
-  const entries = [...named, ...others.filter(isAccepted)].map(
-    (peer) => `${peer}${choose(random, suffixes)}`,
-  )
+  const shared = direction === 'egress' && kind > 5 ? ['api.example.com:80'] : []
+  const entries = [...named, ...others].map((peer) => `${peer}${choose(random, suffixes)}`)
   // A provider's published ranges make a long list with many prefix lengths.
-  if (kind === 3 && !application.isForRelease)
+  if (kind === 3)
     entries.push(...manySubnets(20 + random.below(170)).map((subnet) => `${subnet}:80`))
   return [...new Set([...entries, ...(kind === 2 ? ['any:81'] : shared)])]
 }
@@ -147,7 +141,7 @@ export function withNewLists(random: Random, application: Application, service: 
     isObserved: random.below(16) === 0,
   })
   const own = application.networks.filter(({ name }) => name in service.networks)
-  const hasLabels = random.below(2) === 0 && !application.isForRelease
+  const hasLabels = random.below(2) === 0
   const { ingress, egress, isObserved = false } = draw(choose(random, own))
   const labels = {
     ingress: ingress && forAllNetworks(ingress),
@@ -164,7 +158,7 @@ export function withNewLists(random: Random, application: Application, service: 
 
 /** Draws the service `sNUMBER`, without lists. */
 export function drawService(random: Random, application: Application, number: number): Service {
-  const draws = random.below(2) === 0 && !application.isForRelease ? 2 : 1
+  const draws = random.below(2) === 0 ? 2 : 1
   const own = Array.from({ length: draws }, () => choose(random, application.networks))
   const isPublished = random.below(3) === 0 && own.some(({ isInternal }) => !isInternal)
   const isNamed = random.below(4) === 0
@@ -179,7 +173,7 @@ export function drawService(random: Random, application: Application, number: nu
   }
 }
 
-export function drawApplication(random: Random, isForRelease: boolean): Application {
+export function drawApplication(random: Random): Application {
   const networks = networkNames.slice(0, choose(random, [1, 2, 2, 3])).map((name, at) => ({
     name,
     mtu: 1500,
@@ -187,7 +181,7 @@ export function drawApplication(random: Random, isForRelease: boolean): Applicat
     isDualStack: random.below(3) === 0,
     isNamed: random.below(3) === 0,
   }))
-  const empty = { networks, services: [], isForRelease }
+  const empty = { networks, services: [] }
   // Small applications are more likely, because the number of probes grows with the square of the size.
   const length = 3 + Math.min(random.below(8), random.below(8))
   const services = Array.from({ length }, (_, at) => drawService(random, empty, at))

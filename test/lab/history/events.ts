@@ -2,8 +2,6 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import Docker from 'dockerode'
-import { numberedReleases } from '../../compat/releases.ts'
-import { releasedProgram } from '../../downloads/catalog.ts'
 import { type Engine, EngineError } from '../engine.ts'
 import type { Random } from '../random.ts'
 import { balancerObjects } from '../stage/balancer.ts'
@@ -16,7 +14,6 @@ import {
   type Network,
   namesOf,
   networkOf,
-  type Options,
   type Service,
   subnetsOf,
   withNewLists,
@@ -25,7 +22,6 @@ import type { Container, Inspected } from './containers.ts'
 import { type Invariants, recoveryMs } from './invariants.ts'
 import { lasting } from './lasting.ts'
 import { hourMs, type Machine, servers } from './machine.ts'
-import { isDomainEntry } from './oracle.ts'
 import { pathsThrough } from './paths.ts'
 import { listCommands, referToLists } from './stored-lists.ts'
 import type { World } from './world.ts'
@@ -308,31 +304,29 @@ async function balance(scene: Scene): Promise<void> {
   const { world, random, invariants } = scene
   const container = random.pick(world.containers.filter(({ gateway }) => gateway !== undefined))
   if (container === undefined) return
-  const { engine, program } = world.machine(container.host)
+  const { engine } = world.machine(container.host)
   const [subnet] = subnetsOf(container.gateway ?? '')
   const networks = await engine.objects('network')
   const router = String(
     networks.find((network) => JSON.stringify(network).includes(subnet))?.router,
   )
-  // A release needs its agent for some VIPs, so it gets one that no probe uses.
-  const isProbed = program === undefined
   const addresses = container.addresses.filter(
     (address) => networkOf(address) === container.gateway,
   )
-  const members = addresses.sort().slice(0, isProbed ? 2 : 1)
+  const members = addresses.sort().slice(0, 2)
   const vips = members.map((address) => address.replace(/\w+$/, '254'))
-  const port = choose(random, [0, isProbed ? 80 : 8080])
+  const port = choose(random, [0, 80])
   const spec = {
     router,
     vips,
     members,
     port,
-    ...(isProbed && { published: { hostPort: 7999, port: 80 } }),
+    published: { hostPort: 7999, port: 80 },
   }
   const objects = balancerObjects(spec)
   await engine.put(...objects)
   await world.synchronize()
-  if (isProbed) invariants.balanced = pathsThrough(world, container, spec)
+  invariants.balanced = pathsThrough(world, container, spec)
   await invariants.checkRecovery()
   await outage(scene, 'STOP', 0, choose(random, [[scene.machine], world.machines]))
   // The open connections must also survive the return of the agents.
@@ -426,11 +420,6 @@ const others = {
   'dns-silent': (scene) => failDns(scene, 'silent'),
 } satisfies Record<string, Event>
 
-/** Returns the program with which a machine must start if its first event is `upgrade`. */
-export function programBeforeUpgrade(seed: number): string {
-  return releasedProgram(numberedReleases[seed % numberedReleases.length] ?? numberedReleases[0])
-}
-
 /** The events that start the application. One of them is the first event of every history. */
 const starts = {
   up: ({ world }) => world.up(),
@@ -438,28 +427,9 @@ const starts = {
   // `npm test` has no Compose that passes the driver options of a service's network.
   create: ({ world }) => world.create(),
   async upgrade({ world, machine, invariants }) {
-    const { services, networks } = world.application
-    // The releases ignore labels, and the first one rejects a DNS name on an internal network.
-    const accepted = (network: string, options: Options) =>
-      networks.some(({ name, isInternal }) => name === network && isInternal)
-        ? { ...options, egress: options.egress?.filter((entry) => !isDomainEntry(entry)) }
-        : options
-    const edit = ({ labels, ...service }: Service) => ({
-      ...service,
-      networks: Object.fromEntries(
-        Object.entries(service.networks).map(([name, own]) => [
-          name,
-          accepted(name, labels ?? own),
-        ]),
-      ),
-    })
-    world.application = { ...world.application, services: services.map(edit) }
     await world.up()
-    // The clients resolve names and open connections. A release need not allow all of them.
+    // The clients resolve names and open connections, which must survive the upgrade.
     await invariants.tryAllowed()
-    // The first one allows a name only on the network whose list has it, so it has opened no address for the other lists.
-    for (const { addresses, cache } of world.containers)
-      if (new Set(addresses.map(networkOf)).size > 1) cache.clear()
     await machine.engine.stopAgent()
     machine.program = undefined
     await machine.startAgent()

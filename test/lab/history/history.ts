@@ -1,14 +1,11 @@
 /** A history, which is an application with a sequence of events: its text form, its run and its shrinking. */
+import { latestRelease } from '../../compat/releases.ts'
+import { releasedProgram } from '../../downloads/catalog.ts'
 import { EngineError } from '../engine.ts'
 import { type Random, randomOf } from '../random.ts'
 import { type Application, choose, drawApplication } from './application.ts'
 import { type ClusterEventName, clusterEvents } from './cluster-events.ts'
-import {
-  type EventName as HostEventName,
-  events as hostEvents,
-  programBeforeUpgrade,
-  weights,
-} from './events.ts'
+import { type EventName as HostEventName, events as hostEvents, weights } from './events.ts'
 import { Invariants } from './invariants.ts'
 import { World } from './world.ts'
 
@@ -34,8 +31,6 @@ export interface Outcome {
 }
 
 export interface Settings {
-  /** The agent of a release, to test instead of this tree's. */
-  readonly program?: string | undefined
   /** Whether the application runs on a cluster of three hosts. */
   readonly isCluster?: boolean
   /** Replaces the application of the seed. */
@@ -58,11 +53,10 @@ function weightOf(name: EventName, isCluster: boolean): number {
   return isCluster ? 16 : 0
 }
 
-/** A release can neither be upgraded to this version nor store lists, so it has only one first event. */
-export function drawHistory(random: Random, { program, isCluster = false }: Settings): History {
+export function drawHistory(random: Random, { isCluster = false }: Settings): History {
   const seed = random.below(1_000_000)
   const firsts = [isCluster ? 'up' : 'upgrade', 'up', 'up-with-lists', 'up-with-lists'] as const
-  const first = program === undefined ? choose(random, firsts) : 'up'
+  const first = choose(random, firsts)
   const names = (Object.keys(events) as EventName[]).flatMap((name) =>
     Array.from({ length: weightOf(name, isCluster) }, () => name),
   )
@@ -90,15 +84,14 @@ export function parseHistory(text: string): History {
 
 /** Runs the events on new machines until one violates an invariant. */
 export async function runHistory(history: History, settings: Settings = {}): Promise<Outcome> {
-  const { program, endMs = Infinity } = settings
-  const application =
-    settings.application ?? drawApplication(randomOf(history.seed), program !== undefined)
+  const { endMs = Infinity } = settings
+  const application = settings.application ?? drawApplication(randomOf(history.seed))
   const [first] = history.steps
   const world = settings.isCluster
     ? await World.startCluster(application)
     : await World.start(
         application,
-        first?.[0] === 'upgrade' ? programBeforeUpgrade(first[1]) : program,
+        first?.[0] === 'upgrade' ? releasedProgram(latestRelease) : undefined,
       )
   try {
     const invariants = new Invariants(world)

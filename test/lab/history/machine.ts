@@ -21,9 +21,7 @@ export const servers: Readonly<Record<string, readonly string[]>> = {
 }
 const resolvers = [outsideAddress, '192.0.2.3']
 
-/** The settings of this tree's agents, and of a release. 0.1.0 refuses to start with a timer that it lacks. */
 export const agentSettings = timers({ dnsHold: hourMs, corruptionCheck: 10_000 })
-const releaseSettings = timers({ dnsHold: hourMs })
 
 /** Docker waits 15 seconds for a missing agent, for one container after the other. */
 const dockerStartMs = 300_000
@@ -35,7 +33,7 @@ export class Machine {
   readonly upstreams: readonly MockUpstream[]
   outside: Station | undefined
   #host: Station | undefined
-  /** The agent of a release, to run instead of this tree's. */
+  /** The agent of the latest release, which runs until the event `upgrade`. */
   program: string | undefined
   hasLiveRestore = false
   /** Docker's `data-root`. Only the folders below the first one outlive a reboot. */
@@ -69,8 +67,7 @@ export class Machine {
 
   startAgent(): Promise<void> {
     const relay = this.#relay && { MIDONET_DOCKER_SOCKET: '/run/relay.sock' }
-    const periods = this.program === undefined ? agentSettings : releaseSettings
-    const settings = { ...periods, ...this.#clock?.settings, ...relay }
+    const settings = { ...agentSettings, ...this.#clock?.settings, ...relay }
     return this.engine.startAgent('022', settings, this.program)
   }
 

@@ -63,8 +63,6 @@ function parse(text: string): Entry {
   return entry
 }
 
-export const isDomainEntry = (text: string) => parse(text).kind === 'domain'
-
 function hasDomain({ kind, peer }: Entry, domain: string | undefined): boolean {
   if (kind !== 'domain' || domain === undefined) return false
   return peer.startsWith('*.') ? domain.endsWith(peer.slice(1)) : domain === peer

@@ -148,15 +148,10 @@ export function referToLists(scene: Scene, isEveryService = false): Command {
   }
 }
 
-/** A release without stored lists gets another command. */
-function unlessReleased(make: (scene: Scene) => Command): (scene: Scene) => Command {
-  return (scene) => (scene.machine.program === undefined ? make(scene) : () => scene.world.up())
-}
-
 export const listCommands = {
-  'list-set': unlessReleased(setList),
-  'list-add': unlessReleased(addEntries),
-  'list-remove': unlessReleased(removeEntry),
-  'list-rm': unlessReleased(deleteList),
-  'refer-to-list': unlessReleased(referToLists),
+  'list-set': setList,
+  'list-add': addEntries,
+  'list-remove': removeEntry,
+  'list-rm': deleteList,
+  'refer-to-list': referToLists,
 }

@@ -52,8 +52,6 @@ export class Truth {
   /** Returns the violations. Call it while the application is settled. */
   async check(dial: Dial): Promise<string[]> {
     const { application, machines } = this.#world
-    // A release does not keep this invariant.
-    if (machines.some(({ program }) => program !== undefined)) return []
     // A line keeps the name that the agent knew when the connection was made.
     const misnamed = await lasting(limits.namedMs, () => this.#checkNames())
     if (misnamed.length > 0) return misnamed

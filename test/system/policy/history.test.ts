@@ -3,7 +3,6 @@
  * docs/development/testing.md describes the variables.
  */
 import test from 'ava'
-import { releasedProgram } from '../../downloads/catalog.ts'
 import { isLong } from '../../effort.ts'
 import type { Application, Service } from '../../lab/history/application.ts'
 import {
@@ -16,8 +15,7 @@ import {
 } from '../../lab/history/history.ts'
 import { assertHolds, replayAll, soak } from '../../lab/history/soak.ts'
 
-const { HISTORY, HISTORY_RELEASE } = process.env
-const program = HISTORY_RELEASE ? releasedProgram(HISTORY_RELEASE as 'ff1e547d') : undefined
+const { HISTORY } = process.env
 
 const service = (name: string, client: Service['client'], networks: Service['networks']) =>
   ({ name, client, networks, replicas: 1, restart: 'always' }) as const
@@ -51,13 +49,13 @@ test('a failing sequence shrinks to the events that cause its violation', async 
   t.is(formatHistory(history), '7,up:0,change-mtu:3,update:7')
 })
 
-if (HISTORY) test('the given sequences violate no invariant', replayAll, HISTORY, { program })
-else if (isLong) test('random events violate no invariant', soak, { program })
+if (HISTORY) test('the given sequences violate no invariant', replayAll, HISTORY, {})
+else if (isLong) test('random events violate no invariant', soak, {})
 else
   test('lists, resolved addresses and open connections outlive ordinary events', async (t) => {
     t.timeout(600_000)
     const history = parseHistory(
       '0,create,two-hours,docker-restart:1,kill-agent,reconnect:2,boot-docker-first:1',
     )
-    assertHolds(t, await runHistory(history, { program, application: shop }))
+    assertHolds(t, await runHistory(history, { application: shop }))
   })
