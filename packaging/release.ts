@@ -1,8 +1,9 @@
 /**
- * `npm run release VERSION`: checks that every test shard passed at this commit, writes the version and the
+ * `npm run release VERSION`: checks that this commit has passed the release gate, writes the version and the
  * changelog's date, commits and tags, and builds all packages into build/release. At an existing tag it only
  * rebuilds, reproducibly. It publishes nothing.
  */
+import { spawnSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -15,7 +16,6 @@ import { buildOpenStack } from './openstack.ts'
 import { about, built, project } from './project.ts'
 import { describeParts } from './sbom.ts'
 import { targets } from './target.ts'
-import { commandOf, shardsWithoutPass } from './test-passes.ts'
 
 const git = (...words: readonly string[]) => run('git', words, { cwd: project }).trim()
 const unreleased = /^## .*unreleased$/im
@@ -57,15 +57,14 @@ function commitVersion(version: string, tag: string): void {
   git('tag', '--annotate', '--message', version, tag)
 }
 
+/** The test runner has the list of jobs and their results. It prints what is missing. */
 function requirePasses(): void {
-  const commit = git('rev-parse', 'HEAD')
-  const missing = shardsWithoutPass(commit)
-  if (missing.length === 0) return
-  const commands = missing.map((shard) => `\n  ${commandOf(shard)}`).join('')
-  throw new PackagingError(
-    'INVALID',
-    `a release needs a pass of every test shard at commit ${commit.slice(0, 7)}; run:${commands}`,
-  )
+  const check = [join(built, 'test/run.js'), 'gate', '--check']
+  if (spawnSync(process.execPath, check, { stdio: ['ignore', 2, 2] }).status !== 0)
+    throw new PackagingError(
+      'INVALID',
+      'this commit has not passed the gate; run the commands above',
+    )
 }
 
 function replace(file: string, pattern: RegExp, text: string): void {

@@ -1,17 +1,16 @@
 /** The size of a test run, and the seed of its random cases. */
-import { randomInt } from 'node:crypto'
 
-/** True in the shards of `npm run test:long`. */
+/** Whether tests add their slow cases. True in all shards except `default` and `features`. */
 export const isLong = process.env.MIDONET_LONG === '1'
 
-/** The seed of `npm test`. It is fixed, so that one commit always runs the same cases. */
-const fixedSeed = 1
+/** Whether tests use their largest counts, all versions and the product's real periods. True in the shards `optional` and `search`. */
+export const isFullSize = process.env.MIDONET_FULL_SIZE === '1'
 
-/** The seed of every random test. A long run draws a new one, and `SEED=N` repeats a run. */
-export const seed = Number(process.env.SEED ?? (isLong ? randomInt(2 ** 31) : fixedSeed))
+/** The seed of every random test. It is fixed, so that one commit always runs the same cases. The search sets others. */
+export const seed = Number(process.env.SEED ?? 1)
 
-/** The duration of one soak in a long run. `SOAK_SECONDS=N` changes it. */
-export const soakMs = 1000 * Number(process.env.SOAK_SECONDS ?? 600)
+/** The duration of one soak. `SOAK_SECONDS=N` changes it. */
+export const soakMs = 1000 * Number(process.env.SOAK_SECONDS ?? (isFullSize ? 600 : 60))
 
 /** `RUNS=N` makes random tests try N times as many cases. `npm run test:unit` tries a tenth. */
 export function scaled(cases: number): number {

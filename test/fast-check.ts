@@ -2,7 +2,7 @@
 import fc from 'fast-check'
 import { isLong, seed, soakMs } from './effort.ts'
 
-// A long run has dozens of properties, so each gets a tenth of the time of a soak.
+// The search has dozens of properties, so each gets a tenth of the time of a soak.
 fc.configureGlobal({
   seed,
   includeErrorInReport: true,

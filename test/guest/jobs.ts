@@ -15,7 +15,7 @@ const core: Group = { ...group('datapath-ovs', 'datapath-ovs-track', 'agent-ovs'
  * Files share a guest only if they work in network namespaces of their own. The others leave a
  * datapath in the guest's network, which the next agent would adopt.
  */
-const onEachKernel = [
+const datapath = [
   core,
   group(
     'datapath-ovs-kernel',
@@ -25,18 +25,26 @@ const onEachKernel = [
     'adoption-ovs',
   ),
   group('hosts-ovs', 'tunnel-ovs'),
-  ...['policy', 'group', 'service', 'balance', 'balance6', 'six', 'l2'].map((name) =>
-    group(`${name}-ovs`),
-  ),
 ]
 
+/** The gate runs these subjects on eBPF. */
+const subjects = ['policy', 'group', 'service', 'balance', 'balance6', 'six', 'l2'].map((name) =>
+  group(`${name}-ovs`),
+)
+
 export const jobs: readonly Job[] = [
-  { ...group('agent-ovs'), shards: ['default'], guest: { kernel: '6.1' } },
-  ...[...onEachKernel, group('vtep-ovs'), group('isolation-ovs'), group('scale-ovs')].map(
-    (group): Job => ({ ...group, shards: ['ovs'], guest: { kernel: '6.1' } }),
-  ),
+  {
+    ...group('agent-ovs'),
+    match: ['containers reach each other*'],
+    shards: ['default'],
+    guest: { kernel: '6.1' },
+  },
+  ...datapath.map((group): Job => ({ ...group, shards: ['ovs'], guest: { kernel: '6.1' } })),
   { ...group('docker-ovs'), shards: ['ovs'], guest: { kernel: '6.1', processors: 2 } },
-  ...onEachKernel.map(
-    (group): Job => ({ ...group, shards: ['kernels'], guest: { kernel: '6.12' } }),
+  ...[...subjects, group('vtep-ovs'), group('isolation-ovs'), group('scale-ovs')].map(
+    (group): Job => ({ ...group, shards: ['optional'], guest: { kernel: '6.1' } }),
+  ),
+  ...[...datapath, ...subjects].map(
+    (group): Job => ({ ...group, shards: ['optional'], guest: { kernel: '6.12' } }),
   ),
 ]

@@ -1,13 +1,13 @@
 /**
- * Measured durations of jobs, in seconds. The runner starts the longest first. A whole shard writes its
- * figures to `build/test-durations.json`; copy that over `test/runner/durations.json` to update them.
+ * Measured durations of jobs, in seconds. The runner starts the longest first. A run writes the figure of each job that
+ * passes to `build/test-durations.json`; copy that over `test/runner/durations.json` to update them.
  */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { built, project } from '../../packaging/project.ts'
-import type { Shard } from '../../packaging/test-passes.ts'
+import type { Shard } from './job.ts'
 
-type Seconds = Readonly<Record<string, number>>
+export type Seconds = Readonly<Record<string, number>>
 
 const committed = join(project, 'test/runner/durations.json')
 const measured = join(built, 'test-durations.json')
@@ -21,8 +21,17 @@ export function durationsOf(shard: Shard): Seconds {
   return read(committed)[shard] ?? {}
 }
 
-export function saveDurations(shard: Shard, seconds: ReadonlyMap<string, number>): void {
-  const sorted = Object.fromEntries([...seconds].sort(([a], [b]) => a.localeCompare(b, 'en')))
-  const all = { ...read(existsSync(measured) ? measured : committed), [shard]: sorted }
-  writeFileSync(measured, `${JSON.stringify(all, undefined, 2)}\n`)
+function save(file: string, shard: Shard, name: string, seconds: number): void {
+  const all = read(existsSync(file) ? file : committed)
+  const entries = Object.entries({ ...all[shard], [name]: seconds })
+  all[shard] = Object.fromEntries(entries.sort(([a], [b]) => a.localeCompare(b, 'en')))
+  writeFileSync(file, `${JSON.stringify(all, undefined, 2)}\n`)
+}
+
+export function saveMeasuredDuration(shard: Shard, name: string, seconds: number): void {
+  save(measured, shard, name, seconds)
+}
+
+export function addCommittedDuration(shard: Shard, name: string, seconds: number): void {
+  save(committed, shard, name, seconds)
 }

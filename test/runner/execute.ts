@@ -7,6 +7,7 @@ import { built, project } from '../../packaging/project.ts'
 import { withoutPackageCommands } from '../system-path.ts'
 import { quote } from '../vm/vm.ts'
 import { inCpuGroup } from './cpu-group.ts'
+import { type Environment, machineVariables } from './environment.ts'
 import { type Command, isolated, withoutCertificates } from './isolation.ts'
 import { type Job, nameOf } from './job.ts'
 import { isUnit } from './plan.ts'
@@ -20,13 +21,11 @@ const limits = {
   guestShares: 5,
 } as const
 
-type Environment = Readonly<Record<string, string>>
-
 /** Runs a job. Its whole output goes to the file `log`. */
 export async function execute(job: Job, env: Environment, log: string): Promise<Outcome> {
   const variables = { ...env, ...job.env, BUILD: relative(project, built) }
   mkdirSync(dirname(log), { recursive: true })
-  const own = job.isOnline ? process.env : withoutCertificates(process.env)
+  const own = job.isOnline ? machineVariables() : withoutCertificates(machineVariables())
   const inherited: NodeJS.ProcessEnv = { ...own, ...variables }
   const group = { jobName: nameOf(job), shares: job.guest === undefined ? 1 : limits.guestShares }
   const [status] = await inCpuGroup(commandOf(job, variables), group, ([program, args]) => {

@@ -1,8 +1,26 @@
 /** A job: the unit that the runner schedules, times and reports. */
 import { basename } from 'node:path'
-import type { Shard } from '../../packaging/test-passes.ts'
 import { cachePathOf, type Download, type Suite } from '../downloads/catalog.ts'
 import type { Series } from '../downloads/kernel.ts'
+
+/** The shards that a release requires. `default` is `npm test`. */
+export const gateShards = [
+  'default',
+  'features',
+  'ovs',
+  'encryption',
+  'kernels',
+  'hardware',
+  'versions',
+  'faults',
+  'soaks',
+  'openstack',
+  'install',
+] as const
+
+/** `optional` has repeats and upstream suites. `search` has the random tests that `npm run test:search` repeats. */
+export const shards = [...gateShards, 'optional', 'search'] as const
+export type Shard = (typeof shards)[number]
 
 export interface Guest {
   readonly kernel: Series
@@ -16,7 +34,7 @@ export interface Guest {
 export interface Job {
   /** Paths below `test/`, without `.test.ts`. They run one after the other. */
   readonly files: readonly string[]
-  /** In `default` the job runs its short form; in every other shard `isLong` is true. */
+  /** The shard determines `isLong` and `isFullSize` of `effort.ts`. */
   readonly shards: readonly Shard[]
   /** Default: the name of the first file. */
   readonly name?: string
@@ -60,7 +78,7 @@ export function against(
 }
 
 /**
- * The settings of a system test that runs for ten minutes or more. It is often idle for a moment, so without a reservation
+ * The settings of a random system test that runs for minutes. It is often idle for a moment, so without a reservation
  * all of them would start together, and starve each other's agents.
  */
-export const soak = { shards: ['soaks'], processors: 2 / 3 } as const
+export const soak = { shards: ['soaks', 'search'], processors: 2 / 3 } as const

@@ -26,6 +26,7 @@ import { jobs as sandbox } from '../system/sandbox/jobs.ts'
 import { jobs as storedLists } from '../system/stored-lists/jobs.ts'
 import { jobs as swarm } from '../system/swarm/jobs.ts'
 import { jobs as tools } from '../system/tools/jobs.ts'
+import { jobOfFind, readFinds } from './finds.ts'
 import type { Job } from './job.ts'
 
 /** Every test file, as jobs name it. */
@@ -90,7 +91,7 @@ function jobsOfGroup(name: string, files: readonly string[]): readonly Job[] {
   const random = files.filter((file) => hasRandomCases(file) && !hasLongForm(file))
   if (random.length === 0) return [short]
   // The time limit of a long form would end a property before it has tried all its cases.
-  return [short, { ...job, files: random, shards: ['soaks'], env: { MIDONET_LONG: '0' } }]
+  return [short, { ...job, files: random, shards: ['search'], env: { MIDONET_LONG: '0' } }]
 }
 
 /** Most unit test files take longer to load than to run, so the files of a folder share a process. */
@@ -107,11 +108,11 @@ function unitJobs(): readonly Job[] {
     ...[...groups].flatMap(([name, files]) => jobsOfGroup(name, files)),
     ...units
       .filter(hasLongForm)
-      .map((file): Job => ({ name: `unit/${file}`, files: [file], shards: ['soaks'] })),
+      .map((file): Job => ({ name: `unit/${file}`, files: [file], shards: ['search'] })),
   ]
 }
 
-export const plan: readonly Job[] = [
+const declared: readonly Job[] = [
   unitJobs(),
   agent,
   boot,
@@ -137,3 +138,8 @@ export const plan: readonly Job[] = [
   tools,
   policyDiagnostics,
 ].flat()
+
+export const plan: readonly Job[] = [
+  ...declared,
+  ...readFinds().map((find) => jobOfFind(find, declared)),
+]

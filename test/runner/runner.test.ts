@@ -7,11 +7,13 @@ import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
 import test from 'ava'
 import { built, project } from '../../packaging/project.ts'
-import { shards } from '../../packaging/test-passes.ts'
+import { namesOf } from './batch.ts'
+import { durationsOf } from './durations.ts'
+import { effortOf } from './environment.ts'
 import { execute } from './execute.ts'
-import { nameOf } from './job.ts'
+import { gateShards, nameOf, type Shard, shards } from './job.ts'
 import { hasLongForm, isUnit, modulesOf, plan, sourceOf, testFiles } from './plan.ts'
-import { longShards, readRequest } from './request.ts'
+import { longShards, readRequest, requirementsOf, wholeShard } from './request.ts'
 import { runSideBySide } from './side-by-side.ts'
 import { readTap } from './tap.ts'
 
@@ -86,14 +88,66 @@ test('every test file runs without a title filter in some job', (t) => {
   )
 })
 
-test('every file with a long form is in a long shard', (t) => {
-  const long = plan
-    .filter((job) => job.shards.some((shard) => shard !== 'default'))
-    .flatMap(({ files }) => files)
+/** The files that only `optional` runs: upstream suites, and repeats in another environment, such as a datapath or a kernel. */
+const outsideGate = [
+  ...[
+    'balance',
+    'balance6',
+    'group',
+    'isolation',
+    'l2',
+    'policy',
+    'scale',
+    'service',
+    'six',
+    'vtep',
+  ].map((subject) => `guest/${subject}-ovs`),
+  'system/cluster/encrypt',
+  'system/cluster/failover-encrypted',
+  'system/cluster/sequences',
+  ...['policy', 'service', 'six'].map((subject) => `system/datapath/${subject}`),
+  'system/hardware/gvisor',
+  'system/hardware/host',
+  'system/install/first-hour',
+  'system/install/lintian',
+  'system/openstack/openstack-api',
+  'system/openstack/openstack-tempest',
+]
+
+test('the gate runs every file except the listed repeats, and the long form of each system test', (t) => {
+  const filesOf = (some: readonly Shard[]) =>
+    some.flatMap((shard) => wholeShard(shard).jobs).flatMap(({ files }) => files)
+  const inGate = filesOf(gateShards)
   t.deepEqual(
-    testFiles.filter((file) => hasLongForm(file) && !long.includes(file)),
+    testFiles.filter((file) => !inGate.includes(file)),
+    outsideGate,
+  )
+  const long = filesOf(gateShards.filter((shard) => effortOf(shard).MIDONET_LONG === '1'))
+  t.deepEqual(
+    testFiles.filter((file) => !isUnit(file) && hasLongForm(file) && !long.includes(file)),
     [],
   )
+})
+
+test('every file with a full size runs at that size in some job', (t) => {
+  const full = [...wholeShard('optional').jobs, ...wholeShard('search').jobs]
+    .filter(({ match }) => match === undefined)
+    .flatMap(({ files }) => files)
+  const others = testFiles.filter((file) => !file.startsWith('runner/') && !full.includes(file))
+  t.deepEqual(
+    others.filter((file) => /\bisFullSize\b/.test(sourceOf(file))),
+    [],
+  )
+})
+
+test('durations.json has exactly the jobs of the plan', (t) => {
+  t.deepEqual(Object.keys(JSON.parse(textOf('runner/durations.json'))), [...shards])
+  for (const shard of shards)
+    t.deepEqual(
+      Object.keys(durationsOf(shard)).sort(),
+      namesOf(wholeShard(shard)).toSorted(),
+      shard,
+    )
 })
 
 test('each shard has jobs, with distinct names', (t) => {
@@ -131,15 +185,15 @@ test('the helpers of a test file are found at any depth', (t) => {
     t.true(modules.has(path), path)
 })
 
-test('soaks runs every unit test with random cases, at full size and with the seed of the run', (t) => {
+test('the search runs every unit test with random cases, at full size and with its seed', (t) => {
   const seeded = plan
-    .filter((job) => job.shards.includes('soaks') && job.match === undefined)
+    .filter((job) => job.shards.includes('search') && job.match === undefined)
     .filter(({ env = {} }) => env.SEED === undefined && env.RUNS === undefined)
     .flatMap(({ files }) => files)
   const isRandom = (file: string) =>
     [...modulesOf(file)].some((path) => /\bfc\.|\brandomOf\(|\bscaled\(/.test(textOf(path)))
   const random = testFiles.filter(
-    (file) => isUnit(file) && file !== 'runner/runner' && isRandom(file),
+    (file) => isUnit(file) && !file.startsWith('runner/') && isRandom(file),
   )
   t.true(random.includes('topology/serializability'))
   t.deepEqual(
@@ -149,8 +203,8 @@ test('soaks runs every unit test with random cases, at full size and with the se
 })
 
 test('each job that lasts as long as a soak reserves processors', (t) => {
-  const seconds = JSON.parse(textOf('runner/durations.json')).soaks
-  const long = plan.filter((job) => job.shards.includes('soaks') && seconds[nameOf(job)] >= 600)
+  const seconds = durationsOf('search')
+  const long = wholeShard('search').jobs.filter((job) => (seconds[nameOf(job)] ?? 0) >= 600)
   t.true(long.map(nameOf).includes('soak'))
   t.deepEqual(long.filter((job) => job.processors === undefined).map(nameOf), [])
 })
@@ -161,7 +215,7 @@ const unseeded: readonly (readonly [pattern: RegExp, sample: string, ...allowed:
   [/\bconfigureGlobal\(/, 'fc.configureGlobal({})', 'fast-check.ts'],
   [/\benv\.SEED\b/, 'process.env.SEED', 'effort.ts'],
   [/\bMath\.random\b/, 'Math.random()'],
-  [/[sS]eed(:| =) -?\d/, 'fc.assert(property, { seed: 1 })', 'effort.ts'],
+  [/[sS]eed(:| =) -?\d/, 'fc.assert(property, { seed: 1 })'],
   [/\brandomOf\(-?\d/, 'randomOf(1)'],
   // A private generator multiplies its state.
   [/\bMath\.imul\(/, 'Math.imul(state, 1_664_525)', 'lab/random.ts'],
@@ -169,7 +223,6 @@ const unseeded: readonly (readonly [pattern: RegExp, sample: string, ...allowed:
   [
     /\b(randomInt|randomBytes|randomFill(Sync)?|getRandomValues)\(/,
     'randomInt(10)',
-    'effort.ts',
     'driver/free-port.ts',
     'lab/traffic/sockets.ts',
   ],
@@ -198,18 +251,50 @@ test('CONTRIBUTING.md names every shard', (t) => {
   )
 })
 
-test('only a whole shard counts for a release', (t) => {
-  const wholeOf = (...words: string[]) =>
-    readRequest(words)
-      .batches.filter(({ isWhole }) => isWhole)
-      .map(({ shard }) => shard)
-  t.deepEqual(wholeOf('default'), ['default'])
-  t.deepEqual(wholeOf('long'), longShards)
-  t.deepEqual(wholeOf('long', 'faults', 'soak'), ['faults'])
-  t.deepEqual(wholeOf('long', 'faults', '--match=one*'), [])
-  t.deepEqual(wholeOf('default', 'cni'), [])
-  t.deepEqual(wholeOf('unit'), [])
-  t.throws(() => readRequest(['long', 'fault']), { message: /no shard or job "fault"/ })
+const idsOf = (...words: string[]) =>
+  requirementsOf(readRequest(words, {}).batches).map(({ id }) => id)
+
+test('a name selects the job of the gate, unless it names another shard or the gate has none', (t) => {
+  t.deepEqual(idsOf('long', 'reboot'), ['faults/reboot'])
+  t.deepEqual(idsOf('long', 'optional/reboot'), ['optional/reboot'])
+  t.deepEqual(idsOf('long', 'gvisor'), ['optional/gvisor@linux-6.1'])
+  t.deepEqual(idsOf('long', 'search/unit/packet'), ['search/unit/packet'])
+  t.deepEqual(idsOf('gate', 'bgp', 'mypy'), ['default/mypy', 'default/bgp', 'faults/bgp'])
+  t.deepEqual(idsOf('default', 'publish'), ['default/docker'])
+  const shardsOf = (...words: string[]) => readRequest(words, {}).batches.map(({ shard }) => shard)
+  t.deepEqual(shardsOf('gate'), [...gateShards])
+  t.deepEqual(shardsOf('long'), gateShards.slice(1))
+  t.deepEqual(shardsOf('long', 'optional'), ['optional'])
+  t.deepEqual(shardsOf('search'), ['search'])
+})
+
+test('a wrong command line gets an error with a remedy', (t) => {
+  for (const [words, message] of [
+    ['long fault', /no shard or job "fault"/],
+    ['long faults/', /no shard or job "faults\/"/],
+    ['gate gvisor', /no shard or job "gvisor"/],
+    ['gate cni --match=one*', /no option --match/],
+    ['gate --again', /--again needs the shards or jobs/],
+    ['gate --check faults', /covers all jobs/],
+    ['gate --check --restart', /exclude each other/],
+    ['search --minutes=soon', /not a positive number/],
+    ['search --minutes=0', /not a positive number/],
+    ['toString', /^usage/],
+  ] as const)
+    t.throws(() => idsOf(...words.split(' ')), { message })
+  for (const mode of ['gate', 'search'])
+    t.throws(() => readRequest([mode], { RUNS: '0.1' }), { message: /RUNS changes.*unset it/ })
+})
+
+test('every option or variable that changes a job prevents its record', (t) => {
+  t.is(readRequest(['long', 'history'], { JOBS: '1', EDITOR: 'vi' }).deviation, undefined)
+  for (const name of ['SEED', 'RUNS', 'SOAK_SECONDS', 'HISTORY', 'ROUND_TRIPS', 'MIDONET_FRR_ROOT'])
+    t.like(readRequest(['long', 'history'], { [name]: '1' }), {
+      deviation: `${name} is set`,
+      env: { [name]: '1' },
+    })
+  for (const words of ['default cni --match=one*', 'default cni --alone', 'unit'])
+    t.truthy(readRequest(words.split(' '), {}).deviation, words)
 })
 
 test('guests never share a processor, and other tasks pass a guest that must wait', async (t) => {

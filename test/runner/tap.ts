@@ -7,6 +7,13 @@ export interface Outcome {
   readonly failures: readonly string[]
 }
 
+export function merge(outcomes: readonly Outcome[]): Outcome {
+  return {
+    passed: outcomes.flatMap(({ passed }) => passed),
+    failures: outcomes.flatMap(({ failures }) => failures),
+  }
+}
+
 /**
  * Anything but a complete run of passing tests is a failure: a skipped test, a run without tests, a
  * missing summary, an exit status without a failed test, and a pattern that selected nothing.

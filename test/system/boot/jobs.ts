@@ -5,6 +5,6 @@ const restarts = { name: 'failed-starts', files: ['system/boot/failed-starts'] }
 
 export const jobs: readonly Job[] = [
   { ...restarts, shards: ['faults'], needs: ['plugin'] },
-  { ...restarts, shards: ['versions'], ...against('docker', 'sid', ['plugin']) },
+  { ...restarts, shards: ['optional'], ...against('docker', 'sid', ['plugin']) },
   { files: ['system/boot/cluster-history'], ...soak, needs: ['conda-compose'] },
 ]

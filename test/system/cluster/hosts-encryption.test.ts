@@ -4,6 +4,7 @@
  */
 import { readFileSync, statSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
+import { isFullSize } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import { peerOf, problemCodes, statusOf, waitForEncryption } from '../../lab/hosts/encryption.ts'
 import {
@@ -249,7 +250,7 @@ test.serial('no packet size is fragmented over IPv4', async (t) => {
 })
 
 test.serial(
-  'a host behind NAT is reached after five idle minutes, and after its mapping changes',
+  'a host behind NAT is reached after an idle time, and after its mapping changes',
   async (t) => {
     await migrated()
     const [first, third] = [hosts.stage(0), hosts.stage(2)]
@@ -272,11 +273,13 @@ ip netns exec hs-nat sysctl -qw net.ipv4.ip_forward=1 net.netfilter.nf_conntrack
     // The probes of a running agent would hold the mapping open too.
     await third.stopAgent('TERM')
     await eventually(t, async () => (await peer())?.isAlive, false)
-    const idleUntil = performance.now() + 300_000
+    // The NAT forgets an unused mapping after 40 s.
+    const idleMs = isFullSize ? 300_000 : 60_000
+    const idleUntil = performance.now() + idleMs
     const endpoints = new Set<string | undefined>()
     const idle = async () =>
       endpoints.add((await peer())?.endpoint) && performance.now() > idleUntil
-    await waitFor('five minutes to pass', idle, true, 300_000)
+    await waitFor('the idle time to pass', idle, true, idleMs)
     t.deepEqual([...endpoints], [mapping])
     const inner = (await peer())?.address
     t.regex(await first.sh(`busybox ping -c 1 -W 20 ${inner}`), answered)

@@ -3,7 +3,7 @@ import { latestPlugin } from '../../compat/releases.ts'
 import type { Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
-  { files: ['system/cluster/pid-file'], shards: ['default'] },
+  { files: ['system/cluster/pid-file'], shards: ['features'] },
   ...['access', 'identity', 'recovery'].map(
     (file): Job => ({
       files: [`system/cluster/${file}`],
@@ -11,31 +11,32 @@ export const jobs: readonly Job[] = [
       shards: ['faults'],
     }),
   ),
+  { files: ['system/cluster/join'], name: 'cluster-join', shards: ['default'] },
   {
     files: ['system/cluster/sequences'],
     name: 'cluster-sequences',
-    shards: ['encryption'],
+    shards: ['optional'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 4_096 },
     env: { MIDONET_TEST_ENCRYPT: 'on' },
   },
   { files: ['system/cluster/balance-hosts'], shards: ['faults'] },
   { files: ['system/cluster/balance6-hosts'], shards: ['soaks'] },
-  { files: ['system/cluster/vip-hosts'], shards: ['default'] },
+  { files: ['system/cluster/vip-hosts'], shards: ['features'] },
   { files: ['system/cluster/hosts'], shards: ['default'] },
   {
     files: ['system/cluster/hosts-encryption'],
-    shards: ['kernels'],
+    shards: ['encryption', 'optional'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
     // managed-encryption covers the eBPF datapath.
     env: { MIDONET_TEST_DATAPATH: 'ovs' },
   },
   { files: ['system/cluster/hosts-fail-closed'], shards: ['faults'] },
-  { files: ['system/cluster/hosts-fairness'], shards: ['default'] },
-  { files: ['system/cluster/hosts-fault'], shards: ['faults'] },
-  { files: ['system/cluster/hosts-narrow'], shards: ['default'] },
+  { files: ['system/cluster/hosts-fairness'], shards: ['features'] },
+  { files: ['system/cluster/hosts-fault'], shards: ['faults', 'search'] },
+  { files: ['system/cluster/hosts-narrow'], shards: ['features'] },
   { files: ['system/cluster/hosts-ports'], shards: ['faults'] },
-  { files: ['system/cluster/hosts-state'], shards: ['default'] },
-  { files: ['system/cluster/hosts-underlay'], shards: ['default'] },
+  { files: ['system/cluster/hosts-state'], shards: ['features'] },
+  { files: ['system/cluster/hosts-underlay'], shards: ['features'] },
   { files: ['system/cluster/l2-hosts'], shards: ['faults'] },
   { files: ['system/cluster/managed'], shards: ['faults'] },
   {
@@ -49,25 +50,19 @@ export const jobs: readonly Job[] = [
     shards: ['install'],
     needs: ['plugin', latestPlugin],
   },
-  {
-    files: ['system/cluster/tutorial'],
-    name: 'cluster-tutorial',
-    match: ['the multi-host tutorial'],
-    shards: ['default'],
-  },
   { files: ['system/cluster/tutorial'], name: 'cluster-tutorial', shards: ['install'] },
-  { files: ['system/cluster/policy-hosts'], shards: ['default'] },
+  { files: ['system/cluster/policy-hosts'], shards: ['features'] },
   { files: ['system/cluster/service-hosts'], shards: ['faults'] },
   { files: ['system/cluster/six-hosts'], shards: ['faults'] },
   ...['hosts', 'hosts-state', 'hosts-fairness', 'hosts-underlay', 'hosts-narrow'].map(
     (file): Job => ({
       files: [`system/cluster/${file}`],
-      shards: ['ovs-cluster'],
+      shards: ['optional'],
       guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
       env: { MIDONET_TEST_DATAPATH: 'ovs' },
     }),
   ),
-  { name: 'cluster-alerts', files: ['system/cluster/alerts'], shards: ['default'] },
+  { name: 'cluster-alerts', files: ['system/cluster/alerts'], shards: ['features'] },
   { name: 'cluster-remedies', files: ['system/cluster/remedies'], shards: ['faults'] },
   {
     name: 'cluster-compose',
@@ -78,7 +73,7 @@ export const jobs: readonly Job[] = [
   {
     name: 'cluster-encrypt',
     files: ['system/cluster/encrypt'],
-    shards: ['encryption'],
+    shards: ['optional'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
   },
   { files: ['system/cluster/one-voter'], shards: ['faults'] },
@@ -97,9 +92,9 @@ export const jobs: readonly Job[] = [
   { files: ['system/cluster/failover'], shards: ['faults'] },
   {
     files: ['system/cluster/failover-encrypted'],
-    shards: ['encryption'],
+    shards: ['optional'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 4_096 },
   },
   { files: ['system/cluster/swarm-port'], shards: ['faults'] },
-  { files: ['system/cluster/kernel-probe'], shards: ['default'] },
+  { files: ['system/cluster/kernel-probe'], shards: ['features'] },
 ]

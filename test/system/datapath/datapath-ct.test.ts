@@ -14,7 +14,7 @@ import { keyOf, type Net, type World } from '../../datapath/net.ts'
 import { anyCtTraffic, CtNet, testCt, testOwnTable } from '../../datapath/suite-ct.ts'
 import { testTcp } from '../../datapath/suite-tcp.ts'
 import { tcp, turned, udp } from '../../datapath/suite-track.ts'
-import { isLong, scaled, seed, soakMs } from '../../effort.ts'
+import { isFullSize, scaled, seed, soakMs } from '../../effort.ts'
 import fc from '../../fast-check.ts'
 import { cpuChooser, stayOnOneCpu } from '../../lab/datapath/cpu-affinity.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
@@ -260,7 +260,7 @@ test.serial('SYN floods on two CPUs stay within the bound on half-open connectio
 
 test.serial('a table that is filled to its limit loses no connection', (t) => {
   t.timeout(900_000)
-  const count = isLong ? 1_000_000 : 50_000
+  const count = isFullSize ? 1_000_000 : 50_000
   // Each is translated, and so takes two places.
   const { net, zone } = withTable(2 * count)
   // Half-open connections without an owner would evict each other.

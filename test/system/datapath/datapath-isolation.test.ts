@@ -3,7 +3,7 @@
 import test from 'ava'
 import { openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
 import type { World } from '../../datapath/net.ts'
-import { isLong, scaled, soakMs } from '../../effort.ts'
+import { isFullSize, scaled, soakMs } from '../../effort.ts'
 import { testHostilePort } from '../../isolation/hostile.ts'
 import { testHostileEgress } from '../../isolation/policy-egress.ts'
 import { testHostileIngress } from '../../isolation/policy-ingress.ts'
@@ -33,11 +33,11 @@ function restore(): World {
 testIsolation(test, restore)
 testPrepared(test, restore)
 testHostilePort(test, restore, {
-  numRuns: scaled(isLong ? 5_000 : 100),
-  interruptAfterTimeLimit: isLong ? soakMs / 10 : 60_000,
+  numRuns: scaled(isFullSize ? 5_000 : 100),
+  interruptAfterTimeLimit: isFullSize ? soakMs / 10 : 60_000,
 })
 for (const testPolicy of [testHostileEgress, testHostileIngress, testHostileTls])
   testPolicy(test, restore, {
-    numRuns: scaled(isLong ? 5_000 : 30),
-    interruptAfterTimeLimit: isLong ? soakMs / 10 : 60_000,
+    numRuns: scaled(isFullSize ? 5_000 : 30),
+    interruptAfterTimeLimit: isFullSize ? soakMs / 10 : 60_000,
   })

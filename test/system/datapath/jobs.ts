@@ -3,36 +3,37 @@ import type { Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
   { files: ['system/datapath/balance'], shards: ['default'] },
-  { files: ['system/datapath/datapath-agent'], shards: ['default'] },
-  { files: ['system/datapath/datapath-ct'], shards: ['default', 'soaks'] },
-  { files: ['system/datapath/datapath-ebpf'], shards: ['default'] },
-  { files: ['system/datapath/datapath-full'], shards: ['default'] },
+  { files: ['system/datapath/datapath-agent'], shards: ['features'] },
+  { files: ['system/datapath/datapath-ct'], shards: ['features', 'search'] },
+  { files: ['system/datapath/datapath-ebpf'], shards: ['default', 'search'] },
+  { files: ['system/datapath/datapath-full'], shards: ['features'] },
   { files: ['guest/netfilter-full'], shards: ['kernels'], guest: { kernel: '6.1' } },
-  { files: ['system/datapath/datapath-isolation'], shards: ['default', 'soaks'] },
+  { files: ['system/datapath/datapath-isolation'], shards: ['features', 'search'] },
   {
     files: ['datapath-links', 'link-monitor', 'interface-restore'].map(
       (file) => `system/datapath/${file}`,
     ),
-    shards: ['default'],
+    shards: ['features'],
   },
-  { files: ['system/datapath/datapath-netfilter'], shards: ['default', 'soaks'] },
-  { files: ['system/datapath/datapath-outage'], shards: ['default'] },
-  { files: ['system/datapath/datapath-program'], shards: ['default'] },
-  { files: ['system/datapath/datapath-race'], shards: ['default'] },
-  { files: ['system/datapath/datapath-sizes'], shards: ['default'] },
+  { files: ['system/datapath/datapath-netfilter'], shards: ['features', 'search'] },
+  { files: ['system/datapath/datapath-outage'], shards: ['features'] },
+  { files: ['system/datapath/datapath-program'], shards: ['features'] },
+  { files: ['system/datapath/datapath-race'], shards: ['features'] },
+  { files: ['system/datapath/datapath-sizes'], shards: ['features'] },
   { files: ['system/datapath/datapath-scale'], shards: ['soaks'] },
-  { files: ['system/datapath/foreign-programs'], shards: ['default'] },
-  { files: ['system/datapath/l2'], shards: ['default'] },
-  { files: ['system/datapath/noisy-neighbor'], shards: ['soaks'] },
-  { files: ['system/datapath/policy'], shards: ['default'] },
-  { files: ['system/datapath/service'], shards: ['default'] },
-  { files: ['system/datapath/six'], shards: ['default'] },
-  // The verifiers and helper functions of these kernels differ.
+  { files: ['system/datapath/foreign-programs'], shards: ['features'] },
+  { files: ['system/datapath/l2'], match: ['*tenants reach their VLANs*'], shards: ['default'] },
+  // The gate runs these suites across three hosts.
+  ...['l2', 'policy', 'service', 'six'].map(
+    (file): Job => ({ files: [`system/datapath/${file}`], shards: ['optional'] }),
+  ),
+  { files: ['system/datapath/noisy-neighbor'], shards: ['soaks', 'search'] },
+  // The verifiers and helper functions of these kernels differ. In the gate, the guests of `counters` and `cards` load the programs.
   ...(['5.10', '6.1', '6.12'] as const).map(
     (kernel): Job => ({
       name: 'ebpf',
       files: ['ct', 'program', 'scale'].map((file) => `system/datapath/datapath-${file}`),
-      shards: ['kernels'],
+      shards: ['optional'],
       guest: { kernel },
       // Millions of packets would take an emulated machine an hour.
       match: [

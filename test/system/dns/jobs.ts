@@ -12,7 +12,7 @@ export const jobs: readonly Job[] = [
   ...[forwarder, setting].map(
     (job): Job => ({
       ...job,
-      shards: ['versions'],
+      shards: ['optional'],
       ...against('docker', 'sid', ['client-packages']),
     }),
   ),

@@ -6,13 +6,15 @@
 import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
-import { isLong } from '../../effort.ts'
+import { isFullSize } from '../../effort.ts'
 import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { timers } from '../../lab/timers.ts'
 import { askDatagram, assertEchoes, Sockets, type Talk } from '../../lab/traffic/sockets.ts'
 import { waitFor } from '../../wait.ts'
 
-const sizes = isLong ? { containers: 50, silenceMs: 600_000 } : { containers: 10, silenceMs: 3_000 }
+const sizes = isFullSize
+  ? { containers: 50, silenceMs: 600_000 }
+  : { containers: 10, silenceMs: 3_000 }
 const [web, db, published] = [80, 5432, 18_000]
 const [hostAddress6, outsideAddress6] = ['2001:db8::1', '2001:db8::2']
 /** An address of the outside that is on no link of the host. */
@@ -60,7 +62,7 @@ function accept(chain: string, port: number, more = {}) {
 
 test.before(async (t) => {
   t.timeout(sizes.silenceMs + 600_000)
-  engine = await Engine.start([], timers(isLong ? {} : { flowIdle: 500, macIdle: 500 }))
+  engine = await Engine.start([], timers(isFullSize ? {} : { flowIdle: 500, macIdle: 500 }))
   await engine.run(
     ...['sh', '-ec'],
     `ip address add ${hostAddress6}/64 dev eth0 nodad; ip -n outside address add ${farAddress}/32 dev lo
@@ -249,8 +251,8 @@ test.serial("the host's packet mark does not enter a container", async (t) => {
   t.true(await connects(outside, hostAddress, published + number, true))
 })
 
-// A stopping agent does not have the time for the pairs of the long run.
-if (!isLong)
+// A stopping agent does not have the time for the pairs of the full size.
+if (!isFullSize)
   test.serial(
     'an agent that is stopped right after a change replaces the flows first',
     async (t) => {

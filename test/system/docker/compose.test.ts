@@ -1,7 +1,7 @@
 /** `examples/security-groups.yaml` with Debian 12's Compose 1, and in the long run with Compose 2. */
 import { join } from 'node:path'
 import { project } from '../../../packaging/project.ts'
-import { isLong } from '../../effort.ts'
+import { isFullSize } from '../../effort.ts'
 import { composePrograms } from '../../lab/docker/compose.ts'
 import {
   cli,
@@ -67,4 +67,4 @@ function testExample(version: number, separator: string, findProgram: () => stri
 }
 
 testExample(1, '_', composePrograms['1.29'])
-if (isLong) testExample(2, '-', composePrograms[2])
+if (isFullSize) testExample(2, '-', composePrograms[2])

@@ -5,7 +5,7 @@
 
 import test, { type ExecutionContext } from 'ava'
 import { command, makeGroup, pairTo, start } from '../../bench/connection-pairs.ts'
-import { isLong } from '../../effort.ts'
+import { isFullSize } from '../../effort.ts'
 import { Engine, outsideAddress } from '../../lab/engine.ts'
 import { Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually } from '../../wait.ts'
@@ -13,7 +13,7 @@ import { eventually } from '../../wait.ts'
 const load = new URL('../../bench/connection-load.js', import.meta.url).pathname
 const [port, vip] = ['7000', '203.0.113.7']
 /** The shorter run still uses each of a client's 28 232 ports, and some twice. */
-const inARow = isLong ? 200_000 : 30_000
+const inARow = isFullSize ? 200_000 : 30_000
 
 let engine: Engine
 let client: readonly string[]

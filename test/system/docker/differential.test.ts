@@ -9,7 +9,7 @@ import test, { type ExecutionContext } from 'ava'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import type { PathResponse } from '../../../trace/between.ts'
 import type { FlowLine } from '../../../traffic/history/history.ts'
-import { seed } from '../../effort.ts'
+import { isFullSize, seed } from '../../effort.ts'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { hostNamespaceOf, lookUp, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
 import {
@@ -25,7 +25,7 @@ import { Arrivals } from '../../lab/traffic/arrivals.ts'
 import { ports, Responder } from '../../lab/traffic/responder.ts'
 import { waitFor } from '../../wait.ts'
 
-const size = { containers: 11, pairs: 2_000 }
+const size = { containers: 11, pairs: isFullSize ? 2_000 : 200 }
 /**
  * The connections to a pool in which some members fail. Each needs several upcalls, which compete with the traces.
  * On a busy machine, a burst of all of them would delay the other probes beyond their timeout.

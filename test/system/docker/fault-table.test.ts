@@ -7,7 +7,7 @@
 
 import test from 'ava'
 import type { Status } from '../../../diagnostics/status/status.ts'
-import { isLong } from '../../effort.ts'
+import { isFullSize, isLong } from '../../effort.ts'
 import { midonetCommand } from '../../lab/bundle.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { type Fault, type Probe, runFault } from '../../lab/hosts/fault-table.ts'
@@ -39,7 +39,7 @@ test.before(async () => {
     MIDONET_STORE: `leveldb:${store}`,
     MIDONET_PORT_CONNECTION_LIMIT: String(connectionLimit),
     NODE_OPTIONS: `--import ${new URL('../../lab/programs/worker-killer.js', import.meta.url).href}`,
-    ...(!isLong && timers({ reconcile: 1_000, confirm: 500, grace: 2_000, gatewayCheck: 500 })),
+    ...(!isFullSize && timers({ reconcile: 1_000, confirm: 500, grace: 2_000, gatewayCheck: 500 })),
   })
   const create = 'network create -d midonet -o org.midonet.router=site --subnet'
   await docker(`${create} 10.1.0.0/24 shop`)

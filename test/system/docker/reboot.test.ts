@@ -1,10 +1,10 @@
 /**
  * Power losses: every process is killed and all kernel state is lost. The agent and Docker then start in either order
- * on a busy machine. `RUNS=0.2` runs a fifth of the boots.
+ * on a busy machine.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
-import { scaled } from '../../effort.ts'
+import { isFullSize, scaled } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import {
   cli,
@@ -130,7 +130,7 @@ test.serial(
   },
 )
 
-for (let count = 0; count < scaled(20); count++) {
+for (let count = 0; count < scaled(isFullSize ? 20 : boots.length); count++) {
   const { title, start, before } = boots[count % boots.length] ?? { start: agentFirst }
   test.serial(`boot ${count + 1}: ${title}`, async (t) => {
     const objects = await setUp()

@@ -1,15 +1,15 @@
-/** Seeded random Docker operations, with crashes in between, leak nothing. The long run is bounded by time. */
+/** Seeded random Docker operations, with crashes in between, leak nothing. */
 import test from 'ava'
-import { isLong, seed, soakMs } from '../../effort.ts'
+import { isFullSize, seed, soakMs } from '../../effort.ts'
 import { Engine, image } from '../../lab/engine.ts'
 import { type Random, randomOf } from '../../lab/random.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 
-/** Successful operations of the default run, and the least that a long run must complete. */
+/** The least number of operations that must succeed. */
 const operations = 40
 /** Rounds between two crashes. */
-const crashes = isLong ? { agent: 12, docker: 20 } : { agent: 7, docker: 10 }
+const crashes = isFullSize ? { agent: 12, docker: 20 } : { agent: 7, docker: 10 }
 /** Operations under way at one time. */
 const width = 4
 const names = Array.from({ length: 8 }, (_, at) => `soak${at}`)
@@ -22,7 +22,7 @@ let engine: Engine
 test.before(async () => {
   engine = await Engine.start(
     [],
-    isLong ? {} : timers({ reconcile: 5_000, grace: 5_000, confirm: 1_000 }),
+    isFullSize ? {} : timers({ reconcile: 5_000, grace: 5_000, confirm: 1_000 }),
   )
   const create = ['network', 'create', '--driver', 'midonet']
   const shared = ['-o', 'org.midonet.router=shared']
@@ -89,7 +89,7 @@ test(`random operations leak nothing (seed ${seed})`, async (t) => {
   const random = randomOf(seed)
   const reports: Report[] = []
   let done = 0
-  const end = performance.now() + (isLong ? soakMs : 0)
+  const end = performance.now() + soakMs
   const isDue = (round: number) =>
     performance.now() < end || (done < operations && round < operations)
   for (let round = 1; isDue(round); round++) {

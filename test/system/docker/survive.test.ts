@@ -6,17 +6,16 @@ import { closeSync, openSync } from 'node:fs'
 import type { Socket } from 'node:net'
 import test, { type ExecutionContext } from 'ava'
 import { isHoldChain } from '../../../topology/generated.ts'
-import { isLong } from '../../effort.ts'
+import { isFullSize } from '../../effort.ts'
 import { Engine, image, type Leftovers, outsideAddress } from '../../lab/engine.ts'
 import { timers } from '../../lab/timers.ts'
 import { Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-const sizes = isLong
+const sizes = isFullSize
   ? { deaths: 10, crowd: 100, callers: 40 }
   : { deaths: 3, crowd: 12, callers: 6 }
-/** The long run keeps the real periods. */
-const periods = isLong ? {} : { reconcile: 5_000, grace: 5_000, confirm: 1_000 }
+const periods = isFullSize ? {} : { reconcile: 5_000, grace: 5_000, confirm: 1_000 }
 
 let engine: Engine
 
@@ -261,24 +260,21 @@ test.serial('a container whose process is killed leaves nothing behind', async (
   await engine.mustDocker('rm', '-f', 'victim')
 })
 
-// The default run covers these two by the tests of a double kill and of live-restore.
-if (isLong)
-  test.serial('Docker restarted: containers come back and nothing is left over', async (t) => {
-    const before = await engine.leftovers()
-    await engine.stopDocker()
-    await engine.startDocker()
-    await allReach(t)
-    await nothingLeft(t, before)
-  })
+test.serial('Docker restarted: containers come back and nothing is left over', async (t) => {
+  const before = await engine.leftovers()
+  await engine.stopDocker()
+  await engine.startDocker()
+  await allReach(t)
+  await nothingLeft(t, before)
+})
 
-if (isLong)
-  test.serial('Docker killed: containers come back and nothing is left over', async (t) => {
-    const before = await engine.leftovers()
-    await engine.stopDocker('KILL')
-    await engine.startDocker()
-    await allReach(t)
-    await nothingLeft(t, before)
-  })
+test.serial('Docker killed: containers come back and nothing is left over', async (t) => {
+  const before = await engine.leftovers()
+  await engine.stopDocker('KILL')
+  await engine.startDocker()
+  await allReach(t)
+  await nothingLeft(t, before)
+})
 
 test.serial('Docker and the agent killed together', async (t) => {
   const before = await engine.leftovers()
@@ -289,19 +285,18 @@ test.serial('Docker and the agent killed together', async (t) => {
 })
 
 // Docker spends about a minute retrying its calls.
-if (isLong)
-  test.serial('a container removed while the agent is down leaks nothing', async (t) => {
-    const before = await engine.leftovers()
-    await engine.sleeper('gone', 'red')
-    await engine.stopAgent()
-    // Docker retries for a while, then removes the container without the driver.
-    await engine.mustDocker('rm', '-f', 'gone')
-    await engine.startAgent()
-    await nothingLeft(t, before)
-    await engine.sleeper('new', 'red')
-    t.true(await engine.reaches('new', await engine.address('red1', 'red')))
-    await engine.mustDocker('rm', '-f', 'new')
-  })
+test.serial('a container removed while the agent is down leaks nothing', async (t) => {
+  const before = await engine.leftovers()
+  await engine.sleeper('gone', 'red')
+  await engine.stopAgent()
+  // Docker retries for a while, then removes the container without the driver.
+  await engine.mustDocker('rm', '-f', 'gone')
+  await engine.startAgent()
+  await nothingLeft(t, before)
+  await engine.sleeper('new', 'red')
+  t.true(await engine.reaches('new', await engine.address('red1', 'red')))
+  await engine.mustDocker('rm', '-f', 'new')
+})
 
 test.serial(
   `${sizes.crowd} concurrently started containers are each reachable at a unique address`,
@@ -361,38 +356,37 @@ test.serial('with live-restore, traffic continues while Docker restarts', async 
   await allReach(t)
 })
 
-if (isLong)
-  test.serial(
-    'a container that Docker kills at its start gets its published port again',
-    async (t) => {
-      await engine.stopDocker()
-      await engine.startDocker(['--live-restore'])
-      await network('green', '10.3.0.0/24')
-      // Its address is the one that the server gets next, so the server's old endpoint is not replaced.
-      await engine.sleeper('first', 'green')
-      await engine.sleeper(
-        'server',
-        'green',
-        '--restart',
-        'always',
-        '--stop-timeout',
-        '0',
-        '-p',
-        '8080:80',
+test.serial(
+  'a container that Docker kills at its start gets its published port again',
+  async (t) => {
+    await engine.stopDocker()
+    await engine.startDocker(['--live-restore'])
+    await network('green', '10.3.0.0/24')
+    // Its address is the one that the server gets next, so the server's old endpoint is not replaced.
+    await engine.sleeper('first', 'green')
+    await engine.sleeper(
+      'server',
+      'green',
+      '--restart',
+      'always',
+      '--stop-timeout',
+      '0',
+      '-p',
+      '8080:80',
+    )
+    // An open connection keeps the namespace of a killed container in the same way.
+    const namespace = openSync(await engine.namespaceOf('server'), 'r')
+    t.teardown(() => closeSync(namespace))
+    const onGreen = async () =>
+      (await engine.objects('endpoint')).filter(({ address }) =>
+        String(address).startsWith('10.3.'),
       )
-      // An open connection keeps the namespace of a killed container in the same way.
-      const namespace = openSync(await engine.namespaceOf('server'), 'r')
-      t.teardown(() => closeSync(namespace))
-      const onGreen = async () =>
-        (await engine.objects('endpoint')).filter(({ address }) =>
-          String(address).startsWith('10.3.'),
-        )
-      await engine.mustDocker('rm', '-f', 'first')
-      await engine.stopDocker()
-      await engine.startDocker()
-      t.is(await engine.mustDocker('inspect', '-f', '{{.State.Running}}', 'server'), 'true')
-      await eventually(t, async () => (await onGreen()).length, 1, 60_000)
-      t.like(await onGreen(), [{ address: '10.3.0.2/24', publications: [{ hostPort: 8080 }] }])
-      t.deepEqual((await engine.status()).problems, [])
-    },
-  )
+    await engine.mustDocker('rm', '-f', 'first')
+    await engine.stopDocker()
+    await engine.startDocker()
+    t.is(await engine.mustDocker('inspect', '-f', '{{.State.Running}}', 'server'), 'true')
+    await eventually(t, async () => (await onGreen()).length, 1, 60_000)
+    t.like(await onGreen(), [{ address: '10.3.0.2/24', publications: [{ hostPort: 8080 }] }])
+    t.deepEqual((await engine.status()).problems, [])
+  },
+)

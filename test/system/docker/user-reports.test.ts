@@ -2,6 +2,7 @@
 import { text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
+import { isFullSize } from '../../effort.ts'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { type Engine, image } from '../../lab/engine.ts'
 import { assertEchoes, Sockets } from '../../lab/traffic/sockets.ts'
@@ -246,9 +247,11 @@ test.serial('stale ARP: a container is still reached after the agent has restart
   await engine(0).mustDocker('rm', '-f', 'moved')
 })
 
-test.serial('a connection to a VIP survives 15 idle minutes', async (t) => {
+/** An idle flow expires within the shorter time. IPVS, which balances for Docker, forgets a connection after 900 s. */
+const idleSeconds = isFullSize ? 905 : 75
+
+test.serial(`a connection to a VIP survives ${idleSeconds} idle seconds`, async (t) => {
   t.timeout(20 * 60_000)
-  const idleMs = Number(process.env.MIDONET_IDLE_S ?? 905) * 1000
   const socketsOf = async (at: number, name: string) => {
     const sockets = new Sockets(await engine(at).namespaceOf(name))
     t.teardown(() => sockets.close())
@@ -278,7 +281,7 @@ test.serial('a connection to a VIP survives 15 idle minutes', async (t) => {
     clients.flatMap((client) => Array.from({ length: 6 }, () => client.connect('10.99.0.1', 80))),
   )
   await assertEchoes(t, talks)
-  await sleep(idleMs)
+  await sleep(idleSeconds * 1000)
   await assertEchoes(t, talks)
   const removed = await engine(0).midonet('cli', '-e', 'load-balancer idle delete')
   t.is(removed.code, 0, removed.stderr)

@@ -2,20 +2,20 @@
 import { against, type Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
-  { files: ['system/etcd/disk-full'], shards: ['default'] },
-  { files: ['system/etcd/etcd-fault'], shards: ['default', 'faults'] },
-  { files: ['system/etcd/etcd-linear'], shards: ['faults'] },
+  { files: ['system/etcd/disk-full'], shards: ['features'] },
+  { files: ['system/etcd/etcd-fault'], shards: ['faults'] },
+  { files: ['system/etcd/etcd-linear'], shards: ['faults', 'search'] },
   { files: ['system/etcd/etcd-merge'], shards: ['faults'] },
-  { files: ['system/etcd/etcd-restore'], shards: ['default', 'faults'] },
-  { files: ['system/etcd/etcd-store'], shards: ['default'] },
+  { files: ['system/etcd/etcd-restore'], shards: ['faults', 'search'] },
+  { files: ['system/etcd/etcd-store'], shards: ['features'] },
   { files: ['system/etcd/etcd-upkeep'], shards: ['faults'] },
   { files: ['system/etcd/etcd-tls'], shards: ['faults'] },
-  { files: ['system/etcd/etcd-trouble'], shards: ['default'] },
+  { files: ['system/etcd/etcd-trouble'], shards: ['features'] },
   ...(['trixie', 'sid'] as const).flatMap((suite) =>
     ['store', 'fault', 'linear', 'trouble', 'restore'].map(
       (file): Job => ({
         files: [`system/etcd/etcd-${file}`],
-        shards: ['versions'],
+        shards: ['optional'],
         ...against('etcd', suite),
       }),
     ),

@@ -3,13 +3,13 @@
 import test from 'ava'
 import type { Run } from '../../../gateway/host/exec.ts'
 import { admitInFirewalld, openFirewalld } from '../../../gateway/host/firewalld.ts'
-import { isLong } from '../../effort.ts'
+import { isFullSize } from '../../effort.ts'
 import { callLog, killNextRemoval, startFirewalld } from '../../lab/docker/firewalld.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { timers, waitForPasses } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 
-const suites = isLong ? (['trixie'] as const) : (['bookworm'] as const)
+const suites = isFullSize ? (['trixie'] as const) : (['bookworm'] as const)
 
 for (const suite of suites)
   test.serial(`egress and published ports work with firewalld of Debian ${suite}`, async (t) => {

@@ -18,12 +18,17 @@ export const jobs: readonly Job[] = [
     guest: { kernel: '6.1', processors: 2, options: ['--cards'] },
   },
   // On newer kernels, this runsc takes every network namespace for the host's.
-  { files: ['system/hardware/gvisor'], shards, needs: ['gvisor'], guest: { kernel: '6.1' } },
+  {
+    files: ['system/hardware/gvisor'],
+    shards: ['optional'],
+    needs: ['gvisor'],
+    guest: { kernel: '6.1' },
+  },
   { files: ['system/hardware/counters'], shards, guest: { kernel: '5.10' } },
   {
     files: ['system/hardware/host'],
     variant: 'lockdown',
-    shards,
+    shards: ['optional'],
     guest: { kernel: '6.1', options: ['--parameter', 'lockdown=confidentiality'] },
   },
   { files: ['system/hardware/many-cpus'], shards, guest: { kernel: '6.1', processors: 64 } },

@@ -5,13 +5,15 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
 import { about, project } from '../../../packaging/project.ts'
-import { recordPass, type Shard, shards } from '../../../packaging/test-passes.ts'
 import { fixture } from '../../fixture.ts'
 import { fitPlugin } from '../../lab/docker/built-plugin.ts'
 import { registry, startRegistry } from '../../lab/docker/plugin-machine.ts'
 import { Engine, outsideAddress } from '../../lab/engine.ts'
 import { cloneTree, run } from '../../lab/install/clone.ts'
+import { cleanInstall, Gate } from '../../runner/gate.ts'
 import { online } from '../../runner/isolation.ts'
+import { gateShards } from '../../runner/job.ts'
+import { requirementsOf, wholeShard } from '../../runner/request.ts'
 
 const [version, name] = ['99.0.0', 'midonet:swarm']
 const folder = join(tmpdir(), `midonet-release-${process.pid}`)
@@ -35,30 +37,36 @@ function prepareClone(to: string): void {
   run(to, 'sh', '-ec', `git commit -qam changes; ${install}`)
 }
 
-function recordPasses(clone: string, passed: readonly Shard[]): void {
-  const commit = run(clone, 'git', 'rev-parse', 'HEAD').trim()
-  for (const shard of passed) recordPass(shard, commit, clone)
+/** Records that the clone's commit is the candidate, and has passed everything. */
+function recordPasses(clone: string): void {
+  const gate = new Gate(clone)
+  const commit = gate.start()
+  for (const { id } of requirementsOf(gateShards.map(wholeShard))) gate.record(id, commit, true)
+  gate.record(cleanInstall, commit, true)
 }
 
 /** Releases a clone in the folder `first`, and returns the checksums. */
 const released = fixture(async () => {
   prepareClone(first)
-  recordPasses(first, shards)
+  recordPasses(first)
   return runOnline(first, release)
 })
 
-test.serial('a release needs a clean tree, and a pass of every shard at its commit', (t) => {
+test.serial('a release needs a clean tree, a pass of every job, and npm cit at its commit', (t) => {
   const clone = join(folder, 'untested')
   prepareClone(clone)
   const refusal = (before: string) => run(clone, 'sh', '-c', `${before}; ! ${release} 2>&1`)
-  recordPasses(clone, shards)
+  recordPasses(clone)
   t.regex(refusal('echo more >>README.md'), /has changes; commit them first/)
-  t.regex(refusal('git commit -qam later'), /a pass of every test shard.*\n {2}npm test\n/)
-  recordPasses(
-    clone,
-    shards.filter((shard) => shard !== 'faults'),
+  t.regex(refusal('git commit -qam later'), /^This commit has no pass.*; run: npm cit\nmidonet: /)
+  const gate = new Gate(clone)
+  const later = gate.cleanCommit() ?? ''
+  gate.record(cleanInstall, later, true)
+  gate.record('faults/reboot', later, false)
+  t.regex(
+    refusal('true'),
+    /^Jobs without a pass: 1 \(faults.reboot\); run: npm run test:gate\nmidonet: /,
   )
-  t.regex(refusal('true'), /; run:\n {2}npm run test:long faults\n$/)
   t.is(run(clone, 'sh', '-c', 'git tag; git status --porcelain'), '')
 })
 

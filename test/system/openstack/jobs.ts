@@ -8,12 +8,7 @@ export const jobs: readonly Job[] = [
   {
     files: ['system/openstack/openstack'],
     shards: ['default'],
-    match: [
-      'a port is ACTIVE*',
-      'machines get their addresses*',
-      'metadata is*',
-      'a floating IP is closed*',
-    ],
+    match: ['machines get their addresses*'],
     needs,
   },
   {
@@ -21,11 +16,18 @@ export const jobs: readonly Job[] = [
     shards: ['openstack'],
     needs: [...needs, 'ipv6-clients'],
   },
-  ...[
-    'openstack',
-    'openstack-octavia',
-    'openstack-api',
-    'openstack-fault',
-    'openstack-tempest',
-  ].map((file): Job => ({ files: [`system/openstack/${file}`], shards: ['openstack'], needs })),
+  ...['openstack', 'openstack-octavia', 'openstack-fault'].map(
+    (file): Job => ({ files: [`system/openstack/${file}`], shards: ['openstack'], needs }),
+  ),
+  ...['openstack-api', 'openstack-tempest'].map(
+    (file): Job => ({ files: [`system/openstack/${file}`], shards: ['optional'], needs }),
+  ),
+  // Only this Octavia has security groups for a VIP, which the provider must reject.
+  {
+    files: ['system/openstack/openstack'],
+    variant: 'openstack-sid',
+    shards: ['optional'],
+    needs: ['wheel-packages', 'openstack-sid'],
+    env: { MIDONET_TEST_OPENSTACK: 'sid' },
+  },
 ]

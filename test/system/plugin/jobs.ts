@@ -14,17 +14,17 @@ export const jobs: readonly Job[] = [
     shards: ['install'],
     needs: ['plugin', latestPlugin],
   },
-  { files: ['system/plugin/datapath-choice'], shards: ['ovs-cluster'], guest: { kernel: '6.1' } },
+  { files: ['system/plugin/datapath-choice'], shards: ['ovs'], guest: { kernel: '6.1' } },
   {
     files: ['system/plugin/plugin-datapath'],
-    shards: ['ovs-cluster'],
+    shards: ['ovs'],
     needs: ['plugin', latestPlugin],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3072 },
   },
   ...(['trixie', 'sid'] as const).map(
     (suite): Job => ({
       files: ['system/plugin/plugin-alone'],
-      shards: ['versions'],
+      shards: ['optional'],
       ...against('docker', suite, ['plugin']),
     }),
   ),

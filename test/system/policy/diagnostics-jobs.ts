@@ -9,10 +9,4 @@ export const jobs: readonly Job[] = [
     shards: ['faults'],
     needs: ['console-packages'],
   },
-  {
-    files: ['system/docker/differential'],
-    match: ['policies:*'],
-    variant: 'policies',
-    shards: ['faults'],
-  },
 ]

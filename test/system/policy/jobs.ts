@@ -19,14 +19,22 @@ export const jobs: readonly Job[] = [
     name: 'traffic-ovs',
     files: ['system/policy/traffic'],
     match: ['basics:*'],
-    shards: ['ovs'],
+    shards: ['optional'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
     env: { MIDONET_DATAPATH: 'ovs' },
   },
   { files: ['system/policy/lists-hosts'], shards: ['faults'] },
-  { ...history, variant: 'fixed', shards: ['default'] },
+  { ...history, variant: 'fixed', shards: ['features'] },
   { ...history, ...soak, needs: historyNeeds },
-  { ...history, ...soak, ...against('docker', 'sid', historyNeeds) },
+  // A short soak need not draw this first event.
+  {
+    ...history,
+    variant: 'upgrade',
+    shards: ['soaks'],
+    needs: historyNeeds,
+    env: { HISTORY: '7,upgrade' },
+  },
+  { ...history, ...soak, shards: ['search'], ...against('docker', 'sid', historyNeeds) },
   { ...labels, shards: ['faults'] },
   { files: ['system/policy/selection'], shards: ['faults'], needs: ['conda-compose'] },
   { files: ['system/policy/lost-options'], shards: ['faults'] },
@@ -34,7 +42,7 @@ export const jobs: readonly Job[] = [
   { ...dns, shards: ['default', 'faults'] },
   { ...tls, shards: ['default', 'faults'] },
   { ...names, shards: ['faults'] },
-  { ...names, shards: ['versions'], ...against('docker', 'sid') },
+  { ...names, shards: ['optional'], ...against('docker', 'sid') },
   {
     name: 'lists-example',
     files: ['system/policy/example'],
@@ -44,7 +52,7 @@ export const jobs: readonly Job[] = [
   { ...swarm, shards: ['faults'], needs: ['plugin'] },
   {
     ...swarm,
-    shards: ['versions'],
+    shards: ['optional'],
     ...against('docker', 'sid', ['plugin']),
   },
   {
@@ -57,20 +65,20 @@ export const jobs: readonly Job[] = [
       'a large answer*',
       'a stream outlives*',
     ],
-    shards: ['ovs'],
+    shards: ['optional'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
     env: { MIDONET_DATAPATH: 'ovs' },
   },
   {
     ...tls,
     name: 'lists-tls-ovs',
-    shards: ['ovs'],
+    shards: ['optional'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
     env: { MIDONET_DATAPATH: 'ovs' },
   },
   ...(['trixie', 'sid'] as const).flatMap((suite) =>
     [lists, dns, labels].map(
-      (job): Job => ({ ...job, shards: ['versions'], ...against('docker', suite) }),
+      (job): Job => ({ ...job, shards: ['optional'], ...against('docker', suite) }),
     ),
   ),
 ]

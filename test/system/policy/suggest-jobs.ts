@@ -6,8 +6,8 @@ const roundTrip = { files: ['system/policy/round-trip'] }
 
 export const jobs: readonly Job[] = [
   { ...roundTrip, variant: 'fixed', shards: ['default'] },
-  { ...roundTrip, shards: ['soaks'], needs: ['conda-compose', 'docker-trixie'] },
+  { ...roundTrip, shards: ['soaks', 'search'], needs: ['conda-compose', 'docker-trixie'] },
   { ...suggest, shards: ['faults'], needs: ['docker-sid'] },
-  { ...suggest, shards: ['versions'], ...against('docker', 'trixie', ['docker-sid']) },
-  { ...suggest, shards: ['versions'], ...against('docker', 'sid') },
+  { ...suggest, shards: ['optional'], ...against('docker', 'trixie', ['docker-sid']) },
+  { ...suggest, shards: ['optional'], ...against('docker', 'sid') },
 ]

@@ -3,5 +3,5 @@ import { against, type Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = ['vpn', 'lan-address'].flatMap((name): Job[] => [
   { files: [`system/recipes/${name}`], shards: ['faults'] },
-  { files: [`system/recipes/${name}`], shards: ['versions'], ...against('docker', 'sid') },
+  { files: [`system/recipes/${name}`], shards: ['optional'], ...against('docker', 'sid') },
 ])

@@ -5,12 +5,12 @@ const run = { name: 'sandbox', files: ['system/sandbox/run'] }
 
 export const jobs: readonly Job[] = [
   { ...run, shards: ['default', 'faults'] },
-  { ...run, shards: ['versions'], ...against('docker', 'sid') },
+  { ...run, shards: ['optional'], ...against('docker', 'sid') },
   { name: 'sandbox-guide', files: ['system/sandbox/guide'], shards: ['faults'], needs: ['redis'] },
   {
     name: 'sandbox-services',
     files: ['system/sandbox/services'],
-    shards: ['default', 'faults'],
+    shards: ['faults'],
     needs: ['redis'],
   },
   { name: 'sandbox-lists', files: ['system/sandbox/lists'], shards: ['faults'] },

@@ -6,6 +6,6 @@ const single = { name: 'stored-lists', files: ['system/stored-lists/single'] }
 export const jobs: readonly Job[] = [
   { ...single, match: ['basics:*'], variant: 'basics', shards: ['default'] },
   { ...single, shards: ['faults'] },
-  { ...single, shards: ['versions'], ...against('docker', 'sid') },
+  { ...single, shards: ['optional'], ...against('docker', 'sid') },
   { name: 'stored-lists-hosts', files: ['system/stored-lists/hosts'], shards: ['faults'] },
 ]

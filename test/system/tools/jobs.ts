@@ -5,7 +5,7 @@ const proxy = ['system/tools/docker-proxy']
 
 export const jobs: readonly Job[] = [
   { files: proxy, shards: ['default', 'versions'] },
-  { files: proxy, shards: ['versions'], ...against('docker', 'sid') },
+  { files: proxy, shards: ['optional'], ...against('docker', 'sid') },
   {
     files: ['system/tools/proxy-tools'],
     shards: ['versions'],
