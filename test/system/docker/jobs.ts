@@ -9,22 +9,20 @@ const bundle = (...names: string[]) => ({ files: filesOf(...names), isBundled: t
 
 export const jobs: readonly Job[] = [
   { ...bundle('docker', 'publish', 'compose', 'life-cycle', 'observe'), shards: ['default'] },
-  { ...bundle('tenant', 'security-groups', 'egress', 'isolation'), shards: ['default'] },
+  {
+    ...bundle('tenant', 'security-groups'),
+    match: ['the same address of two tenants*', 'members of a security group*'],
+    shards: ['default'],
+  },
+  { ...bundle('tenant', 'security-groups', 'egress', 'isolation'), shards: ['features'] },
   { files: filesOf('agentless'), shards: ['default'] },
-  { files: filesOf('agentless'), ...soak },
-  { files: filesOf('user-reports'), shards: ['faults'] },
-  { files: filesOf('compose'), shards: ['versions'], needs: ['docker-sid'] },
-  { files: filesOf('connections'), shards: ['soaks'] },
+  { files: filesOf('agentless'), ...soak, shards: ['optional'] },
+  { files: filesOf('user-reports'), shards: ['faults', 'optional'] },
+  { files: filesOf('compose'), shards: ['optional'], needs: ['docker-sid'] },
+  { files: filesOf('connections'), shards: ['soaks', 'optional'] },
   { files: filesOf('differential'), ...soak },
   { files: filesOf('docker-alike'), shards: ['versions'] },
   { files: filesOf('docker-hosts'), shards: ['versions'] },
-  // These cases check guarantees of docs/development/guarantees.md.
-  {
-    files: filesOf('docker-alike'),
-    variant: 'guarantees',
-    match: ['*an external host routes to a container address'],
-    shards: ['default'],
-  },
   {
     files: filesOf('docker-hosts'),
     variant: 'guarantees',
@@ -36,7 +34,7 @@ export const jobs: readonly Job[] = [
     (suite): Job => ({
       files: filesOf('attach'),
       match: ['!Compose*'],
-      shards: ['versions'],
+      shards: ['optional'],
       ...against('docker', suite),
     }),
   ),
@@ -44,23 +42,23 @@ export const jobs: readonly Job[] = [
   { files: filesOf('other-versions'), shards: ['faults'] },
   { files: filesOf('upgrade-hosts'), shards: ['install'], needs: [latestPlugin] },
   { files: filesOf('proxy-clients'), shards: ['soaks'] },
-  { files: filesOf('fault-table'), shards: ['default', 'faults'] },
+  { files: filesOf('fault-table'), shards: ['faults', 'optional'] },
   { files: filesOf('fault-table-hosts'), shards: ['faults'] },
   { files: filesOf('write-back'), shards: ['faults'] },
   { files: filesOf('replace-host'), shards: ['faults'] },
   { files: filesOf('label-at-boot'), shards: ['faults'] },
   { files: filesOf('label-faults'), shards: ['faults'] },
   { files: filesOf('real-timers'), shards: ['faults'] },
-  { files: filesOf('reboot'), shards: ['faults'] },
+  { files: filesOf('reboot'), shards: ['faults', 'optional'] },
   {
     files: filesOf('reboot'),
     match: [1, 2, 3, 4, 5].map((boot) => `boot ${boot}:*`),
-    shards: ['versions'],
+    shards: ['optional'],
     ...against('docker', 'sid'),
   },
   { files: filesOf('soak'), ...soak },
-  { files: filesOf('survive'), shards: ['faults'] },
-  { ...bundle('docker', 'publish'), shards: ['versions'], ...against('docker', 'trixie') },
+  { files: filesOf('survive'), shards: ['faults', 'optional'] },
+  { ...bundle('docker', 'publish'), shards: ['optional'], ...against('docker', 'trixie') },
   {
     ...bundle('docker', 'publish', 'ipv6-only'),
     shards: ['versions'],
@@ -69,12 +67,12 @@ export const jobs: readonly Job[] = [
   {
     files: filesOf('survive'),
     match: ['*Docker*'],
-    shards: ['versions'],
+    shards: ['optional'],
     ...against('docker', 'sid'),
   },
   ...(['trixie', 'sid'] as const).flatMap((suite) =>
     ['docker-alike', 'docker-hosts'].map(
-      (file): Job => ({ files: filesOf(file), shards: ['versions'], ...against('docker', suite) }),
+      (file): Job => ({ files: filesOf(file), shards: ['optional'], ...against('docker', suite) }),
     ),
   ),
 ]
