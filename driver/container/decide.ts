@@ -8,18 +8,10 @@ import type { DriverState } from '../context.ts'
 import { DriverError } from '../error.ts'
 import { bypassesGroups, requireNetwork } from '../model/endpoint/endpoint.ts'
 import { hasFilters, hold, refilter, withFilters } from '../model/endpoint/refilter.ts'
-import { groupsKey } from '../model/options/options.ts'
 import { isHeld } from '../model/policy/hold.ts'
 import { hostAddressesOf } from '../model/policy/host-peers.ts'
 import { missingGroups } from '../model/policy/security-group.ts'
-import {
-  type Decision,
-  filtersOf,
-  type KnownOwner,
-  type Place,
-  reasonOf,
-  withoutPolicyLabels,
-} from './filters.ts'
+import { type Decision, filtersOf, type KnownOwner, type Place, reasonOf } from './filters.ts'
 import type { Owner } from './identify.ts'
 import { labelsOf } from './record.ts'
 import { isEmpty, lostOptions } from './remembered.ts'
@@ -41,27 +33,32 @@ export function addsFilters({ container, remembered, options = {} }: Owner): boo
   return !isEmpty(labelsOf(container)) || !isEmpty(lostOptions(remembered, options))
 }
 
-/**
- * Decides about an endpoint, and checks the filters that it does not have yet. A container from before the policy
- * labels runs without them if they cannot be applied. @throws DriverError if the container must not start
- */
+/** Decides about an endpoint, and checks the filters that it lacks. @throws DriverError if it must stay closed */
 export function decide(
   state: State,
   subject: Subject,
   owner: KnownOwner,
   checkDns: DnsCheck,
 ): Decision {
-  const attempt = (variant: KnownOwner) => checked(state, subject, variant, checkDns)
-  try {
-    return attempt(owner)
-  } catch (error) {
-    const hasPolicyLabels = Object.keys(labelsOf(owner.container)).some((key) => key !== groupsKey)
-    if (!(error instanceof DriverError) || !owner.predatesLabels || !hasPolicyLabels) throw error
-    const decision = attempt(withoutPolicyLabels(owner))
-    const container = owner.container.name
-    const ignored: Problem = { code: 'label-not-applied', container, reason: reasonOf(error) }
-    return { ...decision, problems: [ignored, ...decision.problems] }
+  const { store } = state
+  const { endpoint, isRunning } = subject
+  const place = placeOf(state, subject)
+  const decision = filtersOf(owner, place)
+  const { filters } = decision
+  // The labels of an unknown origin may yet replace a default.
+  const isUndecided = decision.isClosed && owner.imageFailure?.isTemporary === true
+  const isInForce = isRunning && isApplied(store, endpoint, decision)
+  if (!isUndecided && !isInForce) {
+    const planned = explainingLoss(decision, () => withFilters(store, endpoint, filters))
+    namingImage(owner, () => checkDns(planned))
   }
+  if (filters.groupsLabel === undefined) return decision
+  const container = owner.container.name
+  const problems = missingGroups(store, filters.securityGroups).map(
+    (group): Problem => ({ code: 'security-group-missing', container, group }),
+  )
+  if (bypassesGroups(place.network)) problems.push({ code: 'security-groups-bypassed', container })
+  return { ...decision, problems: [...decision.problems, ...problems] }
 }
 
 /** Returns whether an endpoint already is as a decision wants it. */
@@ -87,28 +84,6 @@ export function repairOf({ container, network }: Owner, decision: Decision): str
   if (decision.isClosed || decision.restored.length === 0) return undefined
   const options = decision.restored.join(', ')
   return `container ${container.name} joined ${network} without ${options}, so its earlier values were restored`
-}
-
-function checked(state: State, subject: Subject, owner: KnownOwner, checkDns: DnsCheck): Decision {
-  const { store } = state
-  const { endpoint, isRunning } = subject
-  const place = placeOf(state, subject)
-  const decision = filtersOf(owner, place)
-  const { filters } = decision
-  // The labels of an unknown origin may yet replace a default.
-  const isUndecided = decision.isClosed && owner.imageFailure?.isTemporary === true
-  const isInForce = isRunning && isApplied(store, endpoint, decision)
-  if (!isUndecided && !isInForce) {
-    const planned = explainingLoss(decision, () => withFilters(store, endpoint, filters))
-    namingImage(owner, () => checkDns(planned))
-  }
-  if (filters.groupsLabel === undefined) return decision
-  const container = owner.container.name
-  const problems = missingGroups(store, filters.securityGroups).map(
-    (group): Problem => ({ code: 'security-group-missing', container, group }),
-  )
-  if (bypassesGroups(place.network)) problems.push({ code: 'security-groups-bypassed', container })
-  return { ...decision, problems: [...decision.problems, ...problems] }
 }
 
 function placeOf({ store, defaultEgress }: State, { endpoint, isRunning }: Subject): Place {

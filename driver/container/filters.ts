@@ -81,14 +81,6 @@ export function filtersOf(owner: KnownOwner, place: Place): Decision {
   return withGroupsLabel(decision, owner, place.network)
 }
 
-/** Returns an owner without the labels that version 0.2.0 has ignored. */
-export function withoutPolicyLabels(owner: KnownOwner): KnownOwner {
-  const { container } = owner
-  const text = container.labels[groupsKey]
-  const labels = text === undefined ? {} : { [groupsKey]: text }
-  return { ...owner, container: { ...container, labels } }
-}
-
 /** Returns the message of a refusal without the name of the driver. */
 export function reasonOf(error: unknown): string {
   return errorMessage(error).replace(/^midonet: /, '')
@@ -204,13 +196,8 @@ function withGroupsLabel(decision: Decision, owner: Owner, network: Network): De
     return closing(
       findUnknownOrigin(owner) ?? { code: 'label-from-image', container, label: groupsKey },
     )
-  try {
-    const securityGroups = readGroups(text)
-    return { ...decision, filters: { ...decision.filters, securityGroups, groupsLabel } }
-  } catch (error) {
-    if (!(error instanceof DriverError) || !owner.predatesLabels) throw error
-    return closing({ code: 'label-invalid', container, reason: reasonOf(error) })
-  }
+  const securityGroups = readGroups(text)
+  return { ...decision, filters: { ...decision.filters, securityGroups, groupsLabel } }
 }
 
 function reject(problem: string): never {

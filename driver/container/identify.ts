@@ -49,14 +49,12 @@ export interface Owner {
   readonly container: Container
   /** The name of the endpoint's network. */
   readonly network: string
-  /** The endpoint's own options. They are unknown if an earlier agent has created the endpoint. */
+  /** The endpoint's own options. They are unknown if a previous agent has created the endpoint. */
   readonly options: Options | undefined
   /** The options that the container has had on this network. */
   readonly remembered: Options
   readonly originOf: (label: string) => Origin | undefined
   readonly imageFailure: ImageFailure | undefined
-  /** Whether the container was created under a version that ignored the policy labels. */
-  readonly predatesLabels: boolean
 }
 
 /** An endpoint whose container Docker has not named. */
@@ -241,7 +239,6 @@ export class Identifier {
       remembered: records.rememberedOf(container, network),
       originOf: (label) => records.originOf(container.id, label),
       imageFailure,
-      predatesLabels: records.predatesLabels(container),
     }
   }
 

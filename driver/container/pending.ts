@@ -1,10 +1,11 @@
 /**
  * The filters of running containers. Join closes an endpoint whose container it cannot identify (model/policy/hold.ts).
  * This loop decides about each endpoint again when a listing shows its container, opens the closed ones, and reports
- * the labels that have no effect. An endpoint whose filters prove invalid stays closed.
+ * the labels that have no effect. An endpoint whose filters prove invalid is closed.
  */
 
 import { displayName } from '../../names/names.ts'
+import { policyOptionNames } from '../../names/option-names.ts'
 import type { Problem } from '../../problems/index.ts'
 import type { Findings } from '../../runtime/health.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
@@ -13,6 +14,7 @@ import { onEvent, onStore } from '../../runtime/trigger.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import { isHoldChain } from '../../topology/generated.ts'
 import type { Endpoint } from '../../topology/model.ts'
+import { type Direction, directions } from '../../topology/policy/entry.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
@@ -20,6 +22,8 @@ import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { DriverError } from '../error.ts'
 import { requireNetwork } from '../model/endpoint/endpoint.ts'
+import { hold } from '../model/endpoint/refilter.ts'
+import { groupsKey } from '../model/options/options.ts'
 import { isHeld } from '../model/policy/hold.ts'
 import { checkProxyUse } from '../model/policy/proxy-use.ts'
 import {
@@ -33,6 +37,7 @@ import {
 import { type KnownOwner, reasonOf } from './filters.ts'
 import type { Identifier } from './identify.ts'
 import type { Inspections } from './inspections.ts'
+import { labelsOf } from './record.ts'
 import type { ContainerRecords } from './records.ts'
 
 /** The intervals of the loop. */
@@ -139,7 +144,7 @@ export class PendingEndpoints {
     return !outcome || outcome.awaits !== undefined || isHeld(this.#dependencies.state.store, id)
   }
 
-  /** Released versions have one code for the wait for labels, and one for the wait for lost options. */
+  /** The wait for labels and the wait for lost options have separate codes. */
   #pendingProblem({ id, network }: Endpoint): Problem {
     const { docker, records } = this.#dependencies
     const name = docker.names.get(network)
@@ -183,8 +188,13 @@ export class PendingEndpoints {
       const awaits = owner.imageFailure?.isTemporary
         ? ({ awaits: 'docker' } as const)
         : filters.groupsLabel !== undefined && ({ awaits: 'topology' } as const)
-      // A container that an earlier version has started keeps its filters while its image is unknown.
-      if (decision.isClosed && !isClosed && owner.imageFailure !== undefined)
+      // The loss of the records must not disconnect a container that already has the filters of its labels.
+      if (
+        decision.isClosed &&
+        !isClosed &&
+        owner.imageFailure &&
+        hasLabelledFilters(endpoint, owner)
+      )
         return { problems: problems.map(notBlocked), ...awaits }
       if (isApplied(store, endpoint, decision)) return { problems, ...awaits }
       await store.transact((draft) => {
@@ -196,10 +206,21 @@ export class PendingEndpoints {
       return { problems, ...awaits }
     } catch (error) {
       if (!(error instanceof DriverError)) throw error
-      const problems = isClosed || addsFilters(owner) ? [refusalOf(owner, error, isClosed)] : []
-      return { problems, awaits: 'topology' }
+      if (!isClosed && !addsFilters(owner)) return { problems: [], awaits: 'topology' }
+      if (!isClosed) await store.transact((draft) => hold(draft, endpoint.id))
+      return { problems: [refusalOf(owner, error)], awaits: 'topology' }
     }
   }
+}
+
+/** Returns whether an endpoint has a filter of each kind that its container has a label for. */
+function hasLabelledFilters(endpoint: Endpoint, { container }: KnownOwner): boolean {
+  const { policy, securityGroups, groupsLabel } = endpoint
+  const labels = labelsOf(container)
+  const hasList = (direction: Direction) =>
+    !(policyOptionNames[direction] in labels) || policy?.[direction] !== undefined
+  const hasGroups = (policy ?? securityGroups ?? groupsLabel) !== undefined
+  return directions.every(hasList) && (!(groupsKey in labels) || hasGroups)
 }
 
 function notBlocked(problem: Problem): Problem {
@@ -207,14 +228,10 @@ function notBlocked(problem: Problem): Problem {
 }
 
 /** Returns the problem of a running container that Join would have refused. */
-function refusalOf(owner: KnownOwner, error: DriverError, isClosed: boolean): Problem {
+function refusalOf(owner: KnownOwner, error: DriverError): Problem {
   const { network } = owner
   const container = owner.container.name
   if (error instanceof LostOptionsError)
     return { code: 'options-lost', container, network, reason: error.reason }
-  return {
-    code: isClosed ? 'label-invalid' : 'label-not-applied',
-    container,
-    reason: reasonOf(error),
-  }
+  return { code: 'label-invalid', container, reason: reasonOf(error) }
 }

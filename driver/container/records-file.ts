@@ -32,8 +32,6 @@ export interface StoredEngine {
   readonly release?:
     | { readonly version: string; readonly rootDir: string; readonly run?: number | undefined }
     | undefined
-  /** The Unix time in milliseconds at which this host was upgraded from a version that ignored the policy labels. */
-  readonly upgradedMs?: number | undefined
 }
 
 /** The content of the file. */
@@ -68,7 +66,6 @@ const lineSchema = z.union([
       release: z
         .object({ version: z.string(), rootDir: z.string(), run: z.number().optional() })
         .optional(),
-      upgradedMs: z.number().optional(),
     }),
   }),
 ])

@@ -184,11 +184,6 @@ export class ContainerRecords {
     this.#update(id, { origins, isCompared: true })
   }
 
-  /** Returns whether a container was created while this host had a version that ignored the policy labels. */
-  predatesLabels({ createdMs }: Container): boolean {
-    return createdMs < (this.#engine.upgradedMs ?? 0)
-  }
-
   /** Writes the changes now, and returns whether the file has them. */
   save(): boolean {
     if (!this.#file.isSaved) this.#file.saveNow()
@@ -222,16 +217,10 @@ export class ContainerRecords {
 
   /** The files of version 0.2.0 are newer than this version's file if both exist, because a rollback has made them. */
   #load(text: string | undefined): void {
-    const { store, host, stateDir } = this.#dependencies
+    const { stateDir } = this.#dependencies
     const own = parseRecords(text ?? '')
     const earlier = readEarlierFiles(stateDir)
-    // The releases before 0.2.0 have left only their networks.
-    const hasNetworks = store
-      .list('network')
-      .some((network) => network.cni === undefined && (network.host ?? host) === host)
-    const isUpgrade = earlier !== undefined || (text === undefined && hasNetworks)
-    const upgrade = isUpgrade && { upgradedMs: Date.now() }
-    this.#engine = { ...own.engine, ...earlier?.engine, ...upgrade, ...this.#engine }
+    this.#engine = { ...own.engine, ...earlier?.engine, ...this.#engine }
     this.#stored.clear()
     for (const stored of own.containers) this.#stored.set(stored.container, stored)
     for (const stored of earlier?.containers ?? []) {
@@ -247,7 +236,7 @@ export class ContainerRecords {
         `replaced ${damaged} damaged records of containers with what Docker knows about them`,
       )
     this.#earlierClosed = earlier?.closed
-    if (isUpgrade) this.#migration.within(0)
+    if (earlier !== undefined) this.#migration.within(0)
   }
 
   /** The earlier files are removed last, so that an agent which ends in between repeats the migration. */

@@ -60,8 +60,6 @@ export interface WorldSettings {
   readonly defaultEgress?: readonly string[]
   /** Whether the agent sees Docker's directory. */
   readonly hasFiles?: boolean
-  /** Whether the first agent finds the networks of an earlier release. */
-  readonly isUpgraded?: boolean
   /** Whether Docker responds only after `respond`. */
   readonly isSilent?: boolean
   readonly prepare?: (stateDir: string) => void
@@ -98,10 +96,9 @@ export class ContainerWorld {
     settings.prepare?.(world.root)
     if (settings.isSilent === true) world.fake.hang()
     world.#startDockerd()
-    if (settings.isUpgraded !== true) await world.startAgent()
+    await world.startAgent()
     for (const [name, options] of Object.entries(settings.networks ?? { red: {} }))
       await world.#addNetwork(name, options)
-    if (settings.isUpgraded === true) await world.startAgent()
     return world
   }
 
@@ -121,8 +118,10 @@ export class ContainerWorld {
     return this.#outer.health.problems()
   }
 
-  async startAgent(): Promise<void> {
+  /** `between` runs while there is no agent. */
+  async startAgent(between?: () => unknown): Promise<void> {
     await this.#finish(this.#agent?.scope.close())
+    await between?.()
     const scope = new Scope(this.#outer)
     const { defaultEgress } = this.#settings
     const state = {
@@ -200,6 +199,13 @@ export class ContainerWorld {
   async run(name: string, settings: Settings = {}): Promise<void> {
     await this.create(name, settings)
     await this.start(name)
+  }
+
+  /** Gives a running container labels that Join has not seen. */
+  relabel(name: string, labels: Short): void {
+    const created = { ...this.#get(name), labels }
+    this.#created.set(name, created)
+    this.#publish(created, true)
   }
 
   /** Stops a container. With `networks`, a tool then replaces its attachments. */

@@ -1,4 +1,6 @@
 /** The rules of container labels, from Docker's calls to the stored endpoint. */
+import { rmSync } from 'node:fs'
+import { join } from 'node:path'
 import test from 'ava'
 import { meantLabel } from '../../driver/container/label-keys.ts'
 import { findUncovered } from '../../topology/policy/cover.ts'
@@ -21,8 +23,6 @@ type Case = readonly [
 
 const defaults = (red: Record<string, string>) => ({ networks: { red } })
 const groups = 'security-groups'
-const old = { createdMs: 1_000 }
-const upgraded = { isUpgraded: true }
 const widens = /label org.midonet.egress comes from the image, and its entry/
 
 // biome-ignore format: one case on each line
@@ -62,14 +62,6 @@ const cases: readonly Case[] = [
   ['a list beside the option of groups', {}, { labels: { ingress: 'none' }, networks: { red: { [groups]: 'db' } } }, /cannot have security groups together/],
   ["an image's groups", {}, { imageLabels: { [groups]: 'web' } }, 'closed', ['label-from-image']],
   ["an image's groups without the proxy that the host's default needs", { defaultEgress: [] }, { imageLabels: { [groups]: 'web' }, lacksProxy: true }, /default egress list/],
-  ['a valid label from before the upgrade', upgraded, { ...old, labels: { egress: 'db' } }, { egress: ['db'] }],
-  ['an invalid label from before the upgrade', upgraded, { ...old, labels: { egress: 'http://db' } }, undefined, ['label-not-applied']],
-  ['a list without the proxy from before the upgrade', upgraded, { ...old, labels: { egress: 'db' }, lacksProxy: true }, undefined, ['label-not-applied']],
-  ['groups beside a list from before the upgrade', upgraded, { ...old, labels: { [groups]: 'web', ingress: 'none' } }, ['web'], ['label-not-applied']],
-  ['invalid groups from before the upgrade', upgraded, { ...old, labels: { [groups]: '***' } }, 'closed', ['label-invalid']],
-  ["an image's wider list from before the upgrade", { ...upgraded, defaultEgress: [] }, { ...old, imageLabels: { egress: 'any' } }, { egress: [] }, ['label-not-applied']],
-  ['an invalid label from after the upgrade', upgraded, { labels: { egress: 'http://db' } }, /invalid entry/],
-  ['an old container with an invalid label on a new installation', {}, { ...old, labels: { egress: 'http://db' } }, /invalid entry/],
 ]
 
 for (const [title, settings, container, expected, problems = []] of cases)
@@ -98,6 +90,41 @@ for (const [title, settings, container, expected, problems = []] of cases)
       )
       t.deepEqual(await world.codes(), [])
     })
+
+test('a label that cannot be applied stops an old container, also after the records were lost', async (t) => {
+  const world = await ContainerWorld.start(t)
+  await world.create('app', { createdMs: 1_000, labels: { egress: '@base' } })
+  await world.startAgent(() => rmSync(join(world.root, 'containers')))
+  await t.throwsAsync(world.start('app'), { message: /no stored list is named base/ })
+})
+
+test('a container that runs without its labels gets them, or is closed', async (t) => {
+  const world = await ContainerWorld.start(t)
+  const lists = { valid: 'db', invalid: 'http://db', undecided: 'db' }
+  for (const name of Object.keys(lists)) await world.run(name)
+  await world.startAgent(() => {
+    for (const [name, egress] of Object.entries(lists)) world.relabel(name, { egress })
+    world.fake.failing.add('image image-undecided')
+  })
+  await world.clock.advance(5_000)
+  t.deepEqual(
+    Object.keys(lists).map((name) => world.filtersOf(name)),
+    [{ egress: ['db'] }, 'closed', 'closed'],
+  )
+  t.deepEqual((await world.codes()).toSorted(), ['label-invalid', 'label-origin-unknown'])
+})
+
+test('a running container keeps its list while the records are lost and its image is unknown', async (t) => {
+  const world = await ContainerWorld.start(t)
+  await world.run('app', { labels: { egress: 'db' } })
+  await world.startAgent(() => {
+    rmSync(join(world.root, 'containers'))
+    world.fake.failing.add('image image-app')
+  })
+  await world.clock.advance(5_000)
+  t.deepEqual(world.filtersOf('app'), { egress: ['db'] })
+  t.like(await world.problems(), [{ code: 'label-origin-unknown', isBlocked: false }])
+})
 
 test('a label applies on all networks, and an option only on its own', async (t) => {
   const world = await ContainerWorld.start(t, { networks: { red: {}, blue: {}, inner: {} } })

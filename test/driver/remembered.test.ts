@@ -105,7 +105,7 @@ test('the files of version 0.2.0 are migrated whole, and then removed', async (t
     appendFileSync(join(stateDir, 'container-options'), line({ ...deleted, deletedMs: Date.now() }))
     writeFileSync(join(stateDir, 'label-origins'), line({ container: 'own', origin: 'user' }))
   }
-  const world = await ContainerWorld.start(t, { prepare, isUpgraded: true, isSilent: true })
+  const world = await ContainerWorld.start(t, { prepare, isSilent: true })
   t.deepEqual(
     earlier.filter((name) => existsSync(join(world.root, name))),
     [],
