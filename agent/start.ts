@@ -28,10 +28,12 @@ import type { Timers } from '../core/timers.ts'
 import { WorkerSupervisor } from '../core/worker/supervisor.ts'
 import { startingStatus } from '../diagnostics/status/collect.ts'
 import type { StatusSections } from '../diagnostics/status/status.ts'
+import { holdEndpoints } from '../driver/container/decide.ts'
 import { type Driver, startDriver } from '../driver/driver.ts'
 import type { StartedDriver, TimedCall } from '../driver/plugin/server.ts'
 import { openPluginSockets } from '../driver/sockets.ts'
 import { startGateway } from '../gateway/gateway.ts'
+import { migrateStateDirectory } from '../migrations/state-directory.ts'
 import { Emitter } from '../runtime/emitter.ts'
 import { Scope } from '../runtime/scope.ts'
 import type { Source } from '../runtime/trigger.ts'
@@ -130,6 +132,10 @@ async function startSecondPhase(
   const cluster = new Cluster(scope, { settings: given, timers, links, client, hostId, restart })
   const settings = await cluster.start(deletionGuard)
   const store = await cluster.openStore(settings, deletionGuard)
+  await migrateStateDirectory({
+    stateDir: given.stateDir,
+    holdEndpoints: (ids) => holdEndpoints(store, ids),
+  })
   const underlay = settings.encrypt === 'on' ? undefined : settings.underlay
   await followHost(scope, { store, hostId, links, underlay, nat: cluster.member?.membership })
   const liveness = new Liveness(scope, store, hostId, platform.probeKernel)

@@ -191,7 +191,7 @@ export interface Flow {
   /** `passed`, `refused`, or `observed` if a group in observe mode would have denied it. */
   readonly verdict: string
   readonly cause: string
-  /** The code of `cause`. The flows of earlier releases lack it, as well as `deniedBy` and `allowingEntries`. */
+  /** The code of `cause`, if there is one. */
   readonly causeCode?: string | undefined
   /** The lists that deny the connection, or that would deny it outside observe mode. */
   readonly deniedBy?: Direction[] | undefined

@@ -37,8 +37,8 @@ export interface Containers {
 /** Starts the parts and their loops. */
 export function startContainers(scope: Scope, dependencies: ContainersDependencies): Containers {
   const { state, docker, engine, stateDir, dockerSocket, root } = dependencies
-  const { store, host } = state
-  const records = new ContainerRecords(scope, { store, host, stateDir })
+  const { store } = state
+  const records = new ContainerRecords(scope, { store, stateDir })
   const inspections = new Inspections(scope, { docker, store, records })
   const directory = new DockerDirectory(scope, { docker, records, root, dockerSocket })
   const identifier = new Identifier(scope, { docker, records, directory, engine })

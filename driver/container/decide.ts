@@ -3,7 +3,7 @@ import { policyOptionNames } from '../../names/option-names.ts'
 import type { Problem } from '../../problems/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { otherEndpointsOf } from '../../topology/policy/in-force.ts'
-import type { Draft, Reader } from '../../topology/store/store.ts'
+import type { Draft, Reader, Store } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
 import { DriverError } from '../error.ts'
 import { bypassesGroups, requireNetwork } from '../model/endpoint/endpoint.ts'
@@ -77,6 +77,13 @@ export function applyDecision(
   if (isApplied(draft, endpoint, decision)) return
   if (decision.isClosed) hold(draft, endpoint.id)
   else refilter(draft, endpoint, decision.filters, hostAddressesOf(links))
+}
+
+/** Closes endpoints, so that the loop in pending.ts decides about them again. */
+export async function holdEndpoints(store: Store, ids: readonly string[]): Promise<void> {
+  await store.transact((draft) => {
+    for (const id of ids) hold(draft, id)
+  })
 }
 
 /** Returns the repair that a decision makes, if it restores options. */

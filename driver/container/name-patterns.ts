@@ -1,6 +1,6 @@
 /**
  * The project and the service that the name of a container suggests. The patterns serve only containers without a
- * record: those of CNI, of hosts with an earlier version, and of old histories.
+ * record: those of CNI, and the deleted ones that a history mentions.
  */
 import type { Service } from './record.ts'
 

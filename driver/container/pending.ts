@@ -22,7 +22,6 @@ import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { DriverError } from '../error.ts'
 import { requireNetwork } from '../model/endpoint/endpoint.ts'
-import { hold } from '../model/endpoint/refilter.ts'
 import { groupsKey } from '../model/options/options.ts'
 import { isHeld } from '../model/policy/hold.ts'
 import { checkProxyUse } from '../model/policy/proxy-use.ts'
@@ -30,6 +29,7 @@ import {
   addsFilters,
   applyDecision,
   decide,
+  holdEndpoints,
   isApplied,
   LostOptionsError,
   repairOf,
@@ -207,7 +207,7 @@ export class PendingEndpoints {
     } catch (error) {
       if (!(error instanceof DriverError)) throw error
       if (!isClosed && !addsFilters(owner)) return { problems: [], awaits: 'topology' }
-      if (!isClosed) await store.transact((draft) => hold(draft, endpoint.id))
+      if (!isClosed) await holdEndpoints(store, [endpoint.id])
       return { problems: [refusalOf(owner, error)], awaits: 'topology' }
     }
   }

@@ -1,12 +1,9 @@
 /**
- * The format of the file `containers`, and the migration of the three files that version 0.2.0 had in its place. Its
- * first line is about the engine, and each further line about a container that has labels or remembered options.
+ * The format of the file `containers`. Its first line is about the engine, and each further line about a container
+ * that has labels or remembered options.
  */
-import { rmSync } from 'node:fs'
-import { join } from 'node:path'
 import { z } from 'zod'
-import { fromJsonLines, readIfExists } from '../../files/file.ts'
-import { groupsKey } from '../model/options/options.ts'
+import { fromJsonLines } from '../../files/file.ts'
 import type { Remembered } from './remembered.ts'
 
 /** Who has set a label. Docker merges the labels of an image into those of its containers. */
@@ -70,64 +67,12 @@ const lineSchema = z.union([
   }),
 ])
 
-const earlierLineSchema = z.union([
-  rememberedSchema.extend({ container: z.string(), deletedMs: z.number().optional() }),
-  z.object({ container: z.string(), origin }),
-  z.object({ endpoint: z.string() }),
-])
-
-const earlierFiles = ['container-options', 'label-origins', 'docker-release'] as const
-
-function readLines<Line>(text: string, schema: z.ZodType<Line>) {
-  return fromJsonLines(text, (value): value is Line => schema.safeParse(value).success)
-}
+type Line = z.infer<typeof lineSchema>
 
 /** Parses the file. */
 export function parseRecords(text: string): StoredRecords {
-  const { values, damaged } = readLines(text, lineSchema)
-  const [engine = {}] = values.flatMap((line) => ('engine' in line ? line.engine : []))
-  return { engine, containers: values.filter((line) => 'container' in line), damaged }
-}
-
-/** The content of the files of version 0.2.0. */
-export interface EarlierRecords extends StoredRecords {
-  /** The endpoints that it has closed with empty lists until their containers are known. */
-  readonly closed: readonly string[]
-}
-
-/** Reads the files of version 0.2.0. Returns undefined if there is none. Throws if one cannot be read. */
-export function readEarlierFiles(stateDir: string): EarlierRecords | undefined {
-  const texts = earlierFiles.map((name) => readIfExists(join(stateDir, name)))
-  if (texts.every((text) => text === undefined)) return undefined
-  const [optionLines = '', originLines = '', releaseLines = ''] = texts
-  const { values, damaged } = readLines(`${optionLines}\n${originLines}`, earlierLineSchema)
-  const containers = new Map<string, StoredContainer>()
-  const closed: string[] = []
-  for (const line of values) {
-    if ('endpoint' in line) {
-      closed.push(line.endpoint)
-      continue
-    }
-    const { container } = line
-    const before = containers.get(container) ?? { container, remembered: [] }
-    if ('origin' in line) {
-      const origins = { [groupsKey]: line.origin }
-      containers.set(container, { ...before, isLabelled: true, origins })
-      continue
-    }
-    const { container: _, deletedMs, ...remembered } = line
-    containers.set(container, {
-      ...before,
-      remembered: [...before.remembered, remembered],
-      deletedMs,
-    })
-  }
-  const [version, rootDir] = releaseLines.split('\n')
-  const engine = version && rootDir ? { release: { version, rootDir } } : {}
-  return { engine, containers: [...containers.values()], closed, damaged }
-}
-
-/** Removes the files of version 0.2.0. */
-export function removeEarlierFiles(stateDir: string): void {
-  for (const name of earlierFiles) rmSync(join(stateDir, name), { force: true })
+  const isLine = (value: unknown): value is Line => lineSchema.safeParse(value).success
+  const { values, damaged } = fromJsonLines(text, isLine)
+  const [release] = values.flatMap((line) => ('engine' in line && line.engine.release) || [])
+  return { engine: { release }, containers: values.filter((line) => 'container' in line), damaged }
 }

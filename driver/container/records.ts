@@ -5,19 +5,15 @@
 import { join } from 'node:path'
 import { LRUCache } from 'lru-cache'
 import { toJsonLines } from '../../files/file.ts'
-import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
-import { hold } from '../model/endpoint/refilter.ts'
 import { filterLabels } from './label-keys.ts'
 import { type Container, labelsOf, type Options } from './record.ts'
 import {
   type Origin,
   parseRecords,
-  readEarlierFiles,
-  removeEarlierFiles,
   type StoredContainer,
   type StoredEngine,
 } from './records-file.ts'
@@ -32,7 +28,7 @@ const limits = {
 } as const
 
 /** The dependencies of the records. */
-export interface RecordsDependencies extends Pick<DriverState, 'store' | 'host'> {
+export interface RecordsDependencies extends Pick<DriverState, 'store'> {
   readonly stateDir: string
 }
 
@@ -46,20 +42,12 @@ export class ContainerRecords {
   readonly #owners = new Map<string, Container>()
   readonly #ended = new LRUCache<string, Container>({ max: limits.ended })
   readonly #file: StateFile
-  readonly #migration: Loop
   #engine: StoredEngine = {}
-  /** The endpoints that version 0.2.0 has closed, while its files exist. */
-  #earlierClosed: readonly string[] | undefined
 
   constructor(scope: Scope, dependencies: RecordsDependencies) {
     const { store, stateDir } = dependencies
     this.#scope = scope
     this.#dependencies = dependencies
-    this.#migration = scope.loop({
-      name: 'container-records-migration',
-      firstMs: idle,
-      pass: () => this.#completeMigration(),
-    })
     this.#file = StateFile.ofText(scope, {
       name: 'container-records-file',
       what: 'the records of containers',
@@ -215,41 +203,16 @@ export class ContainerRecords {
     }
   }
 
-  /** The files of version 0.2.0 are newer than this version's file if both exist, because a rollback has made them. */
   #load(text: string | undefined): void {
-    const { stateDir } = this.#dependencies
-    const own = parseRecords(text ?? '')
-    const earlier = readEarlierFiles(stateDir)
-    this.#engine = { ...own.engine, ...earlier?.engine, ...this.#engine }
+    const { engine, containers, damaged } = parseRecords(text ?? '')
+    this.#engine = { ...engine, ...this.#engine }
     this.#stored.clear()
-    for (const stored of own.containers) this.#stored.set(stored.container, stored)
-    for (const stored of earlier?.containers ?? []) {
-      const before = this.#stored.get(stored.container)
-      const origins = { ...before?.origins, ...stored.origins }
-      this.#stored.set(stored.container, { ...before, ...stored, origins })
-    }
+    for (const stored of containers) this.#stored.set(stored.container, stored)
     // These containers were reported while the file could not be read.
     for (const container of this.existing) this.put(container)
-    const damaged = own.damaged + (earlier?.damaged ?? 0)
     if (damaged > 0)
       this.#scope.health.recordRepair(
         `replaced ${damaged} damaged records of containers with what Docker knows about them`,
       )
-    this.#earlierClosed = earlier?.closed
-    if (earlier !== undefined) this.#migration.within(0)
-  }
-
-  /** The earlier files are removed last, so that an agent which ends in between repeats the migration. */
-  async #completeMigration(): Promise<number> {
-    const { store, stateDir } = this.#dependencies
-    const closed = this.#earlierClosed ?? []
-    this.#file.saveNow()
-    if (!this.#file.isSaved) return 1_000
-    if (closed.length > 0)
-      await store.transact((draft) => {
-        for (const id of closed) hold(draft, id)
-      })
-    removeEarlierFiles(stateDir)
-    return idle
   }
 }

@@ -41,7 +41,7 @@ export function coreOf(scope: Scope, store: Store, hostId = 'h1'): Core {
     settings: { hostId },
   } as SupervisorDependencies)
   const links = Object.assign(new FakeLinks(), { watch: () => () => {} })
-  const records = new ContainerRecords(scope, { store, host: hostId, stateDir: dir })
+  const records = new ContainerRecords(scope, { store, stateDir: dir })
   const inspections = new Inspections(scope, { docker, store, records })
   const core = {
     settings,

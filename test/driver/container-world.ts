@@ -62,7 +62,6 @@ export interface WorldSettings {
   readonly hasFiles?: boolean
   /** Whether Docker responds only after `respond`. */
   readonly isSilent?: boolean
-  readonly prepare?: (stateDir: string) => void
 }
 
 export class ContainerWorld {
@@ -93,7 +92,6 @@ export class ContainerWorld {
       draft.put('host', { id: hostId, name: 'h' })
       for (const name of ['web', 'db']) draft.put('chain', { id: name, name })
     })
-    settings.prepare?.(world.root)
     if (settings.isSilent === true) world.fake.hang()
     world.#startDockerd()
     await world.startAgent()

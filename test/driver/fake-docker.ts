@@ -158,13 +158,8 @@ export class FakeDocker {
   }
 
   /** Starts the records of this engine's containers, without the loops that apply filters or take the inventory. */
-  records(
-    scope: Scope,
-    docker: DockerMirror,
-    { store, host }: { store: Store; host: string },
-    root: string,
-  ) {
-    const records = new ContainerRecords(scope, { store, host, stateDir: root })
+  records(scope: Scope, docker: DockerMirror, { store }: { store: Store }, root: string) {
+    const records = new ContainerRecords(scope, { store, stateDir: root })
     const dockerSocket = join(root, 'docker.sock')
     return {
       records,

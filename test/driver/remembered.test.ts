@@ -1,9 +1,11 @@
 /** Which endpoint options are remembered, restored and replaced. */
 import { execFileSync } from 'node:child_process'
-import { appendFileSync, existsSync, writeFileSync } from 'node:fs'
+import { appendFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import test from 'ava'
+import { holdEndpoints } from '../../driver/container/decide.ts'
 import { lostOptions } from '../../driver/container/remembered.ts'
+import { migrateStateDirectory } from '../../migrations/state-directory.ts'
 import { fixtureOf } from '../compat/releases.ts'
 import { dockerId } from './agent.ts'
 import { ContainerWorld, composeLabels, named } from './container-world.ts'
@@ -87,8 +89,10 @@ test('a container without a list stays closed on a network that requires one', a
   t.deepEqual([world.filtersOf('plain'), await world.codes()], ['closed', ['label-invalid']])
 })
 
-test('the files of version 0.2.0 are migrated whole, and then removed', async (t) => {
-  const earlier = ['container-options', 'docker-release', 'label-origins']
+const migrate = ({ root, store }: ContainerWorld) =>
+  migrateStateDirectory({ stateDir: root, holdEndpoints: (ids) => holdEndpoints(store, ids) })
+
+test('the driver uses the migrated files of version 0.2.0', async (t) => {
   const line = (value: object) => `${JSON.stringify(value)}\n`
   const declared = { hash: 'a', names: ['shop-web-1'], options: named({ egress: 'db' }) }
   const deleted = { container: 'gone', network: 'red', options: declared.options, declared }
@@ -105,12 +109,11 @@ test('the files of version 0.2.0 are migrated whole, and then removed', async (t
     appendFileSync(join(stateDir, 'container-options'), line({ ...deleted, deletedMs: Date.now() }))
     writeFileSync(join(stateDir, 'label-origins'), line({ container: 'own', origin: 'user' }))
   }
-  const world = await ContainerWorld.start(t, { prepare, isSilent: true })
-  t.deepEqual(
-    earlier.filter((name) => existsSync(join(world.root, name))),
-    [],
-  )
-  await world.startAgent()
+  const world = await ContainerWorld.start(t, { isSilent: true })
+  await world.startAgent(() => {
+    prepare(world.root)
+    return migrate(world)
+  })
   const { records } = world.containers
   t.is(records.release?.version, '20.10.24+dfsg1')
   t.is(records.originOf('own', 'org.midonet.security-groups'), 'user')
@@ -148,7 +151,7 @@ test('an endpoint that version 0.2.0 has closed is opened when Docker lists its 
     join(world.root, 'container-options'),
     lines.map((line) => JSON.stringify(line)).join('\n'),
   )
-  await world.startAgent()
+  await world.startAgent(() => migrate(world))
   t.is(world.filtersOf('plain'), 'closed')
   await world.respond()
   t.deepEqual([world.filtersOf('plain'), await world.codes()], [undefined, []])

@@ -380,21 +380,6 @@ test('a project keeps its DNS servers, and is warned of what labels cannot chang
   t.deepEqual((await host.api.suggestProject('shop')).services, old.services)
 })
 
-test('the records of a release belong to the project of their network or of their namesake', (t) => {
-  const stored = {
-    network: 'shop_default',
-    networkKey: 'default',
-    firstMs: 0,
-    lastMs: 0,
-    observedMs: 0,
-  }
-  const observation = Observation.from({ ...stored, services: [{ name: 'app' }, { name: 'db' }] })
-  observation?.service('app', 'wiki')
-  observation?.service('box', '')
-  const namesOf = (project: string) => observation?.servicesOf(project).map(({ name }) => name)
-  t.deepEqual(['shop', 'wiki', 'other'].map(namesOf), [['app', 'db'], ['app', 'app'], []])
-})
-
 test('the clients that the kernel has merged replace the public addresses of their port', async (t) => {
   const { naming } = await hostOf(t)
   const observation = new Observation('n', 0)

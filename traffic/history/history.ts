@@ -35,7 +35,7 @@ export interface FlowLine {
   readonly verdict: 'passed' | 'refused' | 'observed'
   /** The text of the deny reason, or empty. */
   readonly cause: string
-  /** The code of `cause`: that of a `DenyReason`, or else of a drop reason. Older files lack it. */
+  /** The code of `cause`: that of a `DenyReason`, or else of a drop reason. */
   readonly causeCode?: string
   /** The lists that deny the connection, or that would deny it outside observe mode. */
   readonly deniedBy?: Direction[]

@@ -45,8 +45,8 @@ export type Mark = (typeof marks)[number]
 /** The record of one service. The entries are in canonical text. */
 export interface ServiceRecord extends Readonly<Record<Direction, Set<string>>> {
   readonly name: string
-  /** Empty for a container without a project. The records of version 0.2.0 and earlier do not state it. */
-  readonly project: string | undefined
+  /** Empty for a container without a project. */
+  readonly project: string
   settings: ServiceSettings | undefined
   /** The DNS names that it has looked up. */
   readonly lookups: Set<string>
@@ -95,16 +95,13 @@ export class Observation {
       return undefined
     const read = Object.assign(new Observation(network, firstMs), { lastMs, observedMs })
     read.networkKey = isName(networkKey) ? networkKey : network
-    // Version 0.2.0 has stored no project, and has only keys that end the network's name.
-    const prefix =
-      network.endsWith(`_${read.networkKey}`) && network.slice(0, -read.networkKey.length - 1)
-    read.project = [saved.project, prefix].find(isName)
+    read.project = isName(saved.project) ? saved.project : undefined
     read.dns = [dnsProxyAddress, dnsProxyAddress6].find((address) => address === dns)
     for (const loss of losses) if (textsOf(saved.losses).includes(loss)) read.lose(loss)
     if (saved.isRunning === true) read.lose('agent-killed')
     for (const stored of Array.isArray(saved.services) ? saved.services : []) {
       const fields = fieldsOf(stored)
-      const project = typeof fields.project === 'string' ? fields.project : undefined
+      const project = typeof fields.project === 'string' ? fields.project : ''
       const service = isName(fields.name) ? read.service(fields.name, project) : undefined
       if (service === undefined) continue
       read.configure(service, settingsSchema.safeParse(fields.settings).data)
@@ -167,7 +164,7 @@ export class Observation {
   }
 
   /** Returns the record of a service, which is created if there is room. */
-  service(name: string, project?: string): ServiceRecord | undefined {
+  service(name: string, project = ''): ServiceRecord | undefined {
     const key = keyOf(name, project)
     if (this.services.has(key)) return this.services.get(key)
     if (this.services.size >= limits.services) return void this.lose('network-full')
@@ -184,13 +181,9 @@ export class Observation {
     return this.services.get(key)
   }
 
-  /** Returns the records of a project. An old record belongs to the project of its network or of its namesake. */
+  /** Returns the records of a project. */
   servicesOf(project: string): readonly ServiceRecord[] {
-    return [...this.services.values()].filter((record) =>
-      record.project === undefined
-        ? this.project === project || this.services.has(keyOf(record.name, project))
-        : record.project === project,
-    )
+    return [...this.services.values()].filter((record) => record.project === project)
   }
 
   /** Returns the projects whose service of this name has a record. Lists ignore the case of names. */
@@ -313,8 +306,8 @@ export class Observation {
   }
 }
 
-function keyOf(name: string, project: string | undefined): string {
-  return project === undefined ? name : `${project}/${name}`
+function keyOf(name: string, project: string): string {
+  return `${project}/${name}`
 }
 
 function isName(value: unknown): value is string {

@@ -369,7 +369,7 @@ export class Observer {
     // A network without labels shows its project only in its name.
     if (observation.project === undefined && project && network.startsWith(`${project}_`))
       Object.assign(observation, { project, networkKey: network.slice(project.length + 1) })
-    const service = observation.service(name, project ?? '')
+    const service = observation.service(name, project)
     if (service === undefined) return undefined
     if (listed.lacksAlias) observation.mark(service, 'lacks-alias')
     observation.configure(service, this.#dependencies.settingsOf(id))
