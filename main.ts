@@ -25,7 +25,7 @@ async function runAgent(): Promise<void> {
   await run(earlySocket)
 }
 
-/** Removes the kernel state that earlier agents created. It fails while an agent is running. */
+/** Removes the kernel state that previous agents created. It fails while an agent is running. */
 async function clean(): Promise<void> {
   await (await import('./agent/clean.js')).clean()
 }

@@ -13,7 +13,6 @@ import { readSettings } from '../core/settings.ts'
 import { removeTunnels } from '../core/worker/tunnel.ts'
 import { verifiedFileOf } from '../core/worker/verified-file.ts'
 import { restoreAll } from '../datapath/linux/interface-restore.ts'
-import { removeFastPathFilters } from '../datapath/linux/legacy-filters.ts'
 import { openLinks } from '../datapath/linux/rtnetlink.ts'
 import { readDaemonDns } from '../driver/engine/daemon-dns.ts'
 import { removeAll } from '../gateway/gateway.ts'
@@ -35,7 +34,7 @@ export class AgentError extends Error {
   }
 }
 
-/** Removes the kernel state that earlier agents created. @throws AgentError if an agent is running */
+/** Removes the kernel state that previous agents created. @throws AgentError if an agent is running */
 export async function clean(): Promise<void> {
   const settings = readSettings(process.env)
   const socketPath = apiSocketOf(settings)
@@ -66,7 +65,6 @@ export async function clean(): Promise<void> {
   restoreAll()
   removeTunnels()
   removeDevice(openLinks())
-  removeFastPathFilters()
   for (const left of await removeAll({ links: openLinks() })) console.error(`midonet: ${left}`)
   const stateFile = stateFileOf(settings)
   const files = [

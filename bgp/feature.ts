@@ -1,4 +1,4 @@
-/** The BGP feature. The speakers are loaded only if the topology has BGP, or if an earlier agent has run them. */
+/** The BGP feature. The speakers are loaded only if the topology has BGP, or if a previous agent has run them. */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Feature } from '../core/core.ts'

@@ -311,16 +311,6 @@ export interface Sensor {
   remove(id: string): void
 }
 
-/**
- * The vports of a previous agent that need a change during which the kernel drops the packets sent to them.
- * Without a flow, those packets wait for the agent instead.
- */
-export interface OutdatedPorts {
-  readonly vports: ReadonlySet<number>
-  /** Makes the change, and empties `vports`. The caller must first remove the flows that output to them. */
-  update(): void
-}
-
 /** A flow-based forwarding engine. */
 export interface Datapath {
   readonly kind: 'memory' | 'ebpf' | 'ovs'
@@ -331,8 +321,6 @@ export interface Datapath {
   readonly pools?: Pools | undefined
   /** Absent if the kernel cannot record traffic. */
   readonly sensor?: Sensor | undefined
-  /** Absent if adoption never interrupts a vport. */
-  readonly outdatedPorts?: OutdatedPorts
   /** The detected kernel features, for display. */
   readonly features: readonly string[]
 

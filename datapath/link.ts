@@ -40,11 +40,6 @@ export interface InterfaceAddress {
 export interface AddressOptions {
   /** Keeps the kernel from adding a route to the address's subnet. */
   readonly noPrefixRoute?: boolean
-  /**
-   * The same address with its current prefix length. The host receives its packets throughout the change, but IPv6
-   * routes lose it as their preferred source.
-   */
-  readonly replaces?: string | undefined
 }
 
 /** A route in the host's main table. */

@@ -10,7 +10,7 @@ import { type Datapath, type InstalledFlow, passesMax } from '../datapath/datapa
 import type { Action } from '../packet/action.ts'
 import { parseIp, parseIpv6, parseMac } from '../packet/address.ts'
 import { wordsOf6 } from '../packet/address6.ts'
-import { equalKeys, type FlowKey, isRecirculated, readField } from '../packet/flow-key.ts'
+import { type FlowKey, isRecirculated, readField } from '../packet/flow-key.ts'
 import { coversGuard, sampleOf } from '../packet/guard.ts'
 import { formatCt } from '../packet/text-ct.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
@@ -19,7 +19,7 @@ import type { Preferred } from '../simulator/walk/chain-context.ts'
 import type { Missing, OutcomeKind } from '../simulator/walk/outcome.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
 import { commitState } from './commit.ts'
-import { flowActions, outputsTo, recirculates } from './flow/actions.ts'
+import { flowActions, recirculates } from './flow/actions.ts'
 import type { FlowInstaller } from './flow/installer.ts'
 import { covers } from './flow/masks.ts'
 import { type Learning, limits as learningLimits } from './learning.ts'
@@ -66,7 +66,7 @@ export function inheritPublished(
   }
 }
 
-/** Compares each flow in the datapath with its simulation, and keeps or removes it. Then updates outdated vports. */
+/** Compares each flow in the datapath with its simulation, and keeps or removes it. */
 export function adoptFlows(dependencies: AdoptionDependencies): { kept: number; removed: number } {
   // The most recently used flow comes last, so it wins if a MAC address appears on two ports.
   const installed = [...dependencies.datapath.flows()]
@@ -82,7 +82,6 @@ export function adoptFlows(dependencies: AdoptionDependencies): { kept: number; 
     dependencies.datapath.remove(flow.id)
     removed++
   }
-  dependencies.datapath.outdatedPorts?.update()
   return { kept: installed.length - removed, removed }
 }
 
@@ -182,24 +181,17 @@ function judge(dependencies: AdoptionDependencies, flow: InstalledFlow): boolean
   return agrees(dependencies, flow) && take(dependencies, flow)
 }
 
-/** Adopts the flow that was just simulated, if there is room and it outputs to no outdated vport. */
+/** Adopts the flow that was just simulated, if there is room. */
 function take(
-  { datapath: { outdatedPorts }, sim, flows, denials, nowMs }: AdoptionDependencies,
+  { sim, flows, denials, nowMs }: AdoptionDependencies,
   flow: InstalledFlow,
   predicted?: Prediction,
 ): boolean {
   if (flows.table.size >= flows.limit) return false
   const { key, mask, guard, actions = [] } = flow
-  if (outdatedPorts !== undefined && outputsTo(actions, outdatedPorts.vports)) return false
   const tags = predicted?.tags ?? sim.tags.slice(0, sim.tagCount)
-  const isOutdated = (guard?.minTtl ?? 0) > 0 && !equalKeys(mask, predicted?.mask ?? mask)
   const basis = { tags, tagCount: tags.length, sources: sim.sources, endsMs: undefined }
-  const taken = flows.take(
-    flow.id,
-    { key, mask, guard, actions, ...basis },
-    lastUseOf(flow, nowMs),
-    isOutdated,
-  )
+  const taken = flows.take(flow.id, { key, mask, guard, actions, ...basis }, lastUseOf(flow, nowMs))
   denials.inherit(taken, flow, sim)
   return true
 }

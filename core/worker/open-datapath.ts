@@ -12,7 +12,9 @@ import { openEbpfDatapath } from '../../datapath/ebpf/ebpf-datapath.ts'
 import { closeMaps, type MapSizes } from '../../datapath/ebpf/maps.ts'
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { listLinks, openLinks, routeProtocol } from '../../datapath/linux/rtnetlink.ts'
+import { findFilter, removeFilter } from '../../datapath/linux/tc.ts'
 import type { OvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
+import { isVethName } from '../../names/interface-name.ts'
 import { errorMessage } from '../../values/error.ts'
 import type { Settings } from '../settings.ts'
 
@@ -39,6 +41,7 @@ export async function openDatapath(settings: DatapathSettings): Promise<OpenedDa
   try {
     if (isOvs) detachPrograms()
     else if (hasOvsDatapath()) await removeOvsDatapath()
+    removeBypass()
   } catch (error) {
     opened.datapath.close()
     throw error
@@ -51,6 +54,7 @@ export async function openDatapath(settings: DatapathSettings): Promise<OpenedDa
 export async function cleanDatapath(stateDir: string): Promise<void> {
   if (hasOvsDatapath()) await removeOvsDatapath()
   removeKeptTap()
+  removeBypass()
   recordChoice(stateDir, false)
 }
 
@@ -136,6 +140,23 @@ function detachPrograms(): void {
     for (const { index } of ports) detach(links, index, name)
   })
   removeKeptTap()
+}
+
+/**
+ * Removes the tc filters with which version 0.1.0 forwarded connections past the host's firewall. The later versions up to
+ * 0.3.0 have left them attached, so they can exist beside current state.
+ */
+function removeBypass(): void {
+  withLinks((links) => {
+    // The interfaces of containers never had one, and a host can have thousands of them.
+    const others = listLinks(links).filter(
+      (link) => !(link.peerElsewhere && isVethName(link.name, 'datapath')),
+    )
+    for (const { index } of others)
+      for (const direction of ['egress', 'ingress'] as const)
+        if (findFilter(links, index, direction)?.name === 'midonet-fast')
+          removeFilter(links, index, direction)
+  })
 }
 
 /** Removes the device that an agent with the eBPF datapath has left for its successor. */

@@ -26,7 +26,7 @@ export function tunnelDevices(links: NetlinkSocket): TunnelDevices {
   }
 }
 
-/** Removes the tunnel interfaces of earlier agents. */
+/** Removes the tunnel interfaces of previous agents. */
 export function removeTunnels(): void {
   const links = openLinks()
   try {

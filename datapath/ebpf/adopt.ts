@@ -21,7 +21,10 @@ export interface ExistingPort {
 /** The kernel state of a previous agent. */
 export interface ExistingState {
   readonly ports: readonly ExistingPort[]
-  /** Undefined if there are no maps that this version can use. */
+  /**
+   * Undefined if there are no maps that this version can use. Each port then switches atomically from its program to
+   * one with empty maps, so its packets wait for the agent and never pass unfiltered.
+   */
   readonly maps: Maps | undefined
 }
 

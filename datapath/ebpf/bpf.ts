@@ -227,15 +227,13 @@ export class BpfMap {
     }
   }
 
-  /** Copies the entries of `other` whose keys are not in this map. Shorter values are padded with zeros. */
-  copyFrom(other: BpfMap, convert?: (value: DataView) => void): void {
+  /** Copies the entries of `other` whose keys are not in this map. */
+  copyFrom(other: BpfMap): void {
     const { keySize, valueSize } = other.shape
-    this.#value.bytes.fill(0)
     for (const { keys, values, count } of other.batches())
       for (let index = 0; index < count; index++) {
         this.#key.bytes.set(keys.bytes.subarray(index * keySize, (index + 1) * keySize))
         this.#value.bytes.set(values.bytes.subarray(index * valueSize, (index + 1) * valueSize))
-        convert?.(this.valueView)
         this.update(true)
       }
   }

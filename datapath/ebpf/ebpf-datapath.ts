@@ -49,14 +49,7 @@ import { ConnectionMap } from './conntrack/connection-map.ts'
 import { FlowStore } from './flow-store.ts'
 import { table } from './layout.ts'
 import { Programs, raiseMemoryLimit } from './load.ts'
-import {
-  closeMaps,
-  createMaps,
-  finishMigration,
-  type MapSizes,
-  type Maps,
-  memoryOf,
-} from './maps.ts'
+import { closeMaps, createMaps, finishResize, type MapSizes, type Maps, memoryOf } from './maps.ts'
 import { MeterTable } from './meter.ts'
 import { PoolMap } from './pool/pool-map.ts'
 import { PortTable } from './port-table.ts'
@@ -216,8 +209,7 @@ class KernelDatapath implements EbpfDatapath {
       onPeerChange: (port) => this.#changedPeers.add(port),
     })
     for (const port of left.ports) this.#ports.adopt(port)
-    finishMigration(maps)
-    this.#flows.convertGuards()
+    finishResize(maps)
     for (const flow of this.#flows.withOtherPeers(this.#peerOf)) this.#rewrite(flow)
     monitor.watch(() => {
       this.#hasLostTap = [upcalls, execute].some(({ index }) => monitor.at(index)?.up !== true)

@@ -33,7 +33,6 @@ import {
   slotPayload,
   table,
 } from './layout.ts'
-import { earlierGuardedFlow, readEarlierGuard } from './lookup/earlier-guard.ts'
 import { GuardTable } from './lookup/guard-table.ts'
 import { type Maps, maskIdWord } from './maps.ts'
 import { MaskTable } from './mask-table.ts'
@@ -68,8 +67,6 @@ export class FlowStore {
   readonly #byLastPort = new Map<number, Set<FlowId>>()
   readonly #guards: GuardTable
   readonly #counters: FlowCounters
-  /** The flows whose guard has the format of version 0.1.0, with the entry of that guard. */
-  #earlier: (readonly [key: Uint32Array, chain: readonly number[], guard: number])[] = []
   readonly #freeIds: FlowId[] = []
   #idEnd = 1
   readonly #slots: SlotList
@@ -89,32 +86,11 @@ export class FlowStore {
     const used = new Set([
       ...this.#guards.nodes,
       ...[...this.#flows.values()].flatMap(({ entries }) => entries),
-      ...this.#earlier.flatMap(([, chain, guard]) => [...chain, guard]),
     ])
     this.#masks.prune()
     this.#pool = new EntryPool(executeEntries, this.#entryCount, now, (index) => used.has(index))
     this.#floods = new FloodTable(maps.floods, now, () => this.#floodLists())
     this.#slots = new SlotList(withFloods ? this.#floods : undefined)
-  }
-
-  /** Converts the guards of version 0.1.0. Call it when no port runs a program of that version. */
-  convertGuards(): void {
-    // Those programs have overwritten `table.voidedAt`.
-    this.#voidResults()
-    const earlier = this.#earlier
-    this.#earlier = []
-    for (const [key, chain, index] of earlier) {
-      try {
-        const guard = this.#guards.add(readEarlierGuard(this.#maps.entries.view, index), this.#pool)
-        this.#link(key, this.#remember(key, chain, guard, []).alternatives)
-      } catch (error) {
-        if (!(error instanceof DatapathError)) throw error
-        this.#link(key, [])
-        this.#pool.release(chain)
-        this.#masks.release(key[maskIdWord] ?? 0)
-      }
-    }
-    this.#pool.release([...new Set(earlier.map(([, , index]) => index))])
   }
 
   get flowCount(): number {
@@ -268,8 +244,7 @@ export class FlowStore {
       flows.keyWords.set(key)
       if (!flows.lookup()) continue
       const value = flows.valueView.getUint32(0, true)
-      const isKnown =
-        value % guardedFlow < this.#entryCount && value < earlierGuardedFlow + guardedFlow
+      const isKnown = value % guardedFlow < this.#entryCount && value < 2 * guardedFlow
       if (isKnown && this.#masks.isSet(key[maskIdWord] ?? masksMax)) found.push([key, value])
       else flows.remove()
     }
@@ -285,10 +260,6 @@ export class FlowStore {
       const wordAt = (offset: number) =>
         value === head ? 0 : this.#maps.entries.view.getUint32(head * entry.size + offset, true)
       this.#masks.use(key[maskIdWord] ?? 0)
-      if (value >= earlierGuardedFlow) {
-        this.#earlier.push([key, this.#readChain(head), wordAt(entry.guard)])
-        return
-      }
       this.#guards.adopt(wordAt(entry.guard))
       this.#remember(key, this.#readChain(head), wordAt(entry.guard), alternatives)
       value = wordAt(entry.alternative)

@@ -60,7 +60,7 @@ export const table = {
   executePort: 12,
   /** Counts the removals and replacements of flows. */
   generation: 16,
-  /** The number of connection entries outside the rings. It is 0 in the maps of earlier versions. */
+  /** The number of connection entries outside the rings. */
   capacity: 20,
   /** 1 if a zone may exceed its limit while the table has room. */
   hasSoftLimits: 24,
@@ -84,7 +84,6 @@ export const table = {
   ringMask: 124,
   /** The generation of the last removal in each of the `flowGroups`. It voids the results that CPUs have cached. */
   voidedAt: 512,
-  /** The programs of earlier versions write to the bytes from 128 up to here, until they are replaced. */
   masks: 1152,
   maskSize: 88,
   /** The offset of the words within a mask. The first field of a mask is 1 while it is in use. */
@@ -111,7 +110,7 @@ export const entry = {
   size: 128,
 } as const
 
-/** The flag of a flow with a guard. Earlier versions take such a value for an invalid index, and remove the flow. */
+/** The flag of a flow with a guard. */
 export const guardedFlow = 0x2000_0000
 
 /**

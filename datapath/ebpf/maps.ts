@@ -5,7 +5,6 @@ import { provisionalMax } from '../../packet/connection-life.ts'
 import { keyWords } from '../../packet/flow-key.ts'
 import type { Arena } from '../linux/syscall.ts'
 import { type BpfMap, createMap, describeProgram, type MapShape, openMap } from './bpf.ts'
-import { copyConnections, earlierValueSizes } from './conntrack/migrate.ts'
 import { cpusShape } from './cpu/layout.ts'
 import {
   connection,
@@ -37,7 +36,7 @@ import { sensorShapes } from './sensor/layout.ts'
 /** The open maps of a datapath. */
 export interface Maps {
   readonly byName: Readonly<Record<MapName, BpfMap>>
-  /** The connection table of a previous agent, if it had another size or format. */
+  /** The connection table of a previous agent, if it had another size. */
   readonly oldConnections: BpfMap | undefined
   /** Whether any map is not one that the running programs use. */
   readonly hasNewMaps: boolean
@@ -82,11 +81,6 @@ const shapes: Readonly<Record<Exclude<MapName, 'cpus' | Ring>, MapShape>> = {
   ...sensorShapes,
   ...poolShapes,
 }
-
-const earlierConnections: readonly MapShape[] = earlierValueSizes.map((valueSize) => ({
-  ...shapes.connections,
-  valueSize,
-}))
 
 /** The index of the mask id among the words of a `flows` key. */
 export const maskIdWord = keyWords
@@ -155,7 +149,7 @@ export function createMaps(sizes: MapSizes = {}): Maps {
 
 function writeSizes({ table: { view } }: Maps, sizes: MapSizes): void {
   const { connections = connectionsMax, hasSoftLimits = false } = sizes
-  // The counts of an earlier version have another meaning. Nothing is refused until the first sweep has ended.
+  // The counts refer to the previous capacity. Nothing is refused until the first sweep has ended.
   if (view.getUint32(table.capacity, true) !== connections) {
     view.setBigUint64(table.countedAt, 0n, true)
     view.setUint32(table.charged, 0, true)
@@ -171,18 +165,18 @@ function writeSizes({ table: { view } }: Maps, sizes: MapSizes): void {
  */
 export function adoptMaps(programId: number, sizes: MapSizes = {}): Maps | undefined {
   const opened = (describeProgram(programId)?.mapIds ?? [])
-    .map((id) => openMap(id, [...Object.values(shapesOf({})), ...earlierConnections]))
+    .map((id) => openMap(id, Object.values(shapesOf({}))))
     .filter((map) => map !== undefined)
   const find = (name: string) => opened.find(({ shape }) => shape.name === name)
-  const isUsable =
-    ['flows', 'entries', 'meters'].every(find) &&
-    find('table')?.share().view.getUint32(table.format, true) === format
-  if (!isUsable) {
+  const before = find('connections')
+  const header = find('table')?.share().view
+  // The versions before 0.3.0 have the same format number for another layout, and no map `points`.
+  const isComplete = before !== undefined && ['flows', 'entries', 'meters', 'points'].every(find)
+  if (!isComplete || header?.getUint32(table.format, true) !== format) {
     for (const map of opened) map.close()
     return undefined
   }
-  const before = find('connections')
-  const capacity = find('table')?.share().view.getUint32(table.capacity, true) ?? 0
+  const capacity = header.getUint32(table.capacity, true)
   const chosen = { ...sizes, connections: connectionLimitOf(before, capacity, sizes) }
   const all = shapesOf(chosen)
   const isAsked: Partial<Record<string, boolean>> = {
@@ -205,13 +199,12 @@ export function adoptMaps(programId: number, sizes: MapSizes = {}): Maps | undef
 }
 
 function connectionLimitOf(
-  before: BpfMap | undefined,
+  before: BpfMap,
   capacity: number,
   { connections, keepsConnections }: MapSizes,
 ): number {
-  if (before === undefined) return connections ?? connectionsMax
-  // An earlier version may have replaced the table since the capacity was written.
-  const old = Math.min(capacity || before.shape.count, before.shape.count)
+  // An agent that has crashed while it enlarged the table leaves the new capacity with the old table.
+  const old = Math.min(capacity, before.shape.count)
   if (connections === undefined) return old
   if (keepsConnections !== true || old <= connections + spareConnections.most) return connections
   let count = 0
@@ -219,13 +212,12 @@ function connectionLimitOf(
   return count > connections / 2 ? old : connections
 }
 
-/** A table with more spare entries is kept, which saves the copy after an upgrade. */
+/** A table that is slightly larger is kept, which saves the copy. */
 function adoptConnections(old: BpfMap, shape: MapShape): BpfMap {
   const surplus = old.shape.count - shape.count
-  const fits = surplus >= 0 && surplus <= shape.count / 16
-  if (fits && old.shape.valueSize === shape.valueSize) return old
+  if (surplus >= 0 && surplus <= shape.count / 16) return old
   const map = createMap(shape)
-  copyConnections(old, map)
+  map.copyFrom(old)
   return map
 }
 
@@ -256,9 +248,9 @@ export function memoryOf({ byName }: Maps): number {
     .reduce((sum, bytes) => sum + Number(bytes ?? 0), 0)
 }
 
-/** Migrates the latest entries of the old connection table. Call it when no program uses that table. */
-export function finishMigration({ byName, oldConnections }: Maps): void {
-  if (oldConnections !== undefined) copyConnections(oldConnections, byName.connections)
+/** Copies the latest entries of the old connection table. Call it when no program uses that table. */
+export function finishResize({ byName, oldConnections }: Maps): void {
+  if (oldConnections !== undefined) byName.connections.copyFrom(oldConnections)
   oldConnections?.close()
 }
 

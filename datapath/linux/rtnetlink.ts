@@ -20,7 +20,6 @@ import {
 import { listRoutes, routeToRemove, routeToSet } from './host-route.ts'
 import { ip6Bytes } from './ip6-bytes.ts'
 import { addressText, routeMessages } from './kernel-route.ts'
-import { keepLocal } from './local-route.ts'
 import {
   decodeAttributes,
   findAttribute,
@@ -144,24 +143,10 @@ export class RouteLinks implements Links {
     this.#change(`set MTU ${mtu} of ${name}`, message.newLink, 0, request)
   }
 
-  addAddress(name: string, cidr: string, { noPrefixRoute, replaces }: AddressOptions = {}): void {
-    const index = this.#index(name)
-    const payload = addressPayload(index, cidr, noPrefixRoute)
+  addAddress(name: string, cidr: string, { noPrefixRoute }: AddressOptions = {}): void {
+    const payload = addressPayload(this.#index(name), cidr, noPrefixRoute)
     const flags = flag.create | flag.exclusive
-    const add = () =>
-      this.#change(`add ${cidr} to ${name}`, message.newAddress, flags, payload, ['EEXIST'])
-    if (replaces === undefined || !cidr.includes(':')) {
-      add()
-      if (replaces !== undefined) this.removeAddress(name, replaces)
-      return
-    }
-    // The kernel neither changes the prefix length of an IPv6 address nor accepts the address twice.
-    this.#guard(() =>
-      keepLocal(this.#socket, index, cidr, () => {
-        this.removeAddress(name, replaces)
-        add()
-      }),
-    )
+    this.#change(`add ${cidr} to ${name}`, message.newAddress, flags, payload, ['EEXIST'])
   }
 
   removeAddress(name: string, cidr: string): void {

@@ -25,7 +25,6 @@ export interface Filter {
 
 const newQdisc = 36
 const delQdisc = 37
-const getQdisc = 38
 const newFilter = 44
 const delFilter = 45
 const getFilter = 46
@@ -118,21 +117,6 @@ export function findFilter(
     if (programId !== undefined && name !== undefined) return { name, programId }
   }
   return undefined
-}
-
-/**
- * Returns whether an interface has filters other than MidoNet's filter `name`, or has the `ingress` qdisc,
- * which conflicts with `clsact`. @throws NetlinkError
- */
-export function hasOtherFilters(socket: NetlinkSocket, index: number, name: string): boolean {
-  const hasOthers = (direction: Direction) =>
-    listFilters(socket, index, direction).some((reply) => readWord(reply, 16) !== info) ||
-    (findFilter(socket, index, direction)?.name ?? name) !== name
-  const isIngress = ({ payload }: { readonly payload: Uint8Array }) =>
-    readWord(payload, 4) === index &&
-    payloadText(findAttribute(decodeAttributes(payload.subarray(20)), tca.kind)) === 'ingress'
-  const disciplines = socket.dump('list disciplines', getQdisc, tcHeader(index, 0, 0, 0).finish())
-  return disciplines.some(isIngress) || hasOthers('ingress') || hasOthers('egress')
 }
 
 /** Returns whether another ingress filter runs before MidoNet's. @throws NetlinkError */

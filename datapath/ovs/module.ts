@@ -160,6 +160,11 @@ export class Module {
     this.change('remove a flow', this.families.flow, payload, ['ENOENT'])
   }
 
+  /** Removes all flows. @throws DatapathError */
+  removeFlows(): void {
+    this.change('remove all flows', this.families.flow, this.payload(flowCommand.remove))
+  }
+
   close(): void {
     this.#socket.close()
   }

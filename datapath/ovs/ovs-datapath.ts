@@ -35,7 +35,6 @@ import type {
   MeterRate,
   MeterState,
   Offload,
-  OutdatedPorts,
   Upcall,
   Vport,
 } from '../datapath.ts'
@@ -65,7 +64,6 @@ export interface OvsSettings {
 /** Any thread can interrupt `wait` by writing 8 bytes to `wakeFd`. The writer closes it. */
 export type OvsDatapath = Datapath & {
   readonly wakeFd: number
-  readonly outdatedPorts: OutdatedPorts
   /** Creates an internal port: a host interface whose packets enter the datapath. @throws DatapathError */
   addInternalPort(interfaceName: string): Vport
 }
@@ -107,7 +105,6 @@ class KernelDatapath implements OvsDatapath {
   readonly capabilities: Capabilities
   readonly connections: Connections | undefined
   readonly sensor: Datapath['sensor']
-  readonly outdatedPorts: OutdatedPorts
   readonly features: readonly string[]
   readonly wakeFd: number
 
@@ -135,7 +132,6 @@ class KernelDatapath implements OvsDatapath {
     this.#receiver = receiver
     this.#ports = ports
     this.sensor = ports.sensor
-    this.outdatedPorts = ports.outdated
     this.#wire = wire
     this.wakeFd = receiver.wakeFd
     const table = openTable()

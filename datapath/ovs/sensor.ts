@@ -25,11 +25,19 @@ export interface SensorFilter {
   close(): void
 }
 
-/** Loads the sensor of the datapath `name`. Returns undefined if the kernel cannot run it. */
-export function openSensorFilter(links: NetlinkSocket, name: string): SensorFilter | undefined {
+/**
+ * Loads the sensor of the datapath `name`. Returns undefined if the kernel cannot run it. If the datapath has had no
+ * sensor with the map `points`, `onFirst` is called before the sensor is attached, so a crash causes another call.
+ */
+export function openSensorFilter(
+  links: NetlinkSocket,
+  name: string,
+  onFirst: () => void,
+): SensorFilter | undefined {
   const own = interfaceIndex(name)
   const before = describeProgram(findFilter(links, own, 'ingress')?.programId ?? 0)?.mapIds ?? []
   const opened: BpfMap[] = before.flatMap((id) => openMap(id, Object.values(sensorShapes)) ?? [])
+  const isFirst = !opened.some(({ shape }) => shape.name === 'points')
   const programs = new Map<Direction, number>()
   const release = () => {
     for (const map of opened) map.close()
@@ -37,7 +45,7 @@ export function openSensorFilter(links: NetlinkSocket, name: string): SensorFilt
   }
   const mapOf = (mapName: keyof SensorMaps): BpfMap => {
     const found = opened.find(({ shape }) => shape.name === mapName)
-    if (found !== undefined) return found
+    if (found !== undefined && !isFirst) return found
     const created = createMap(sensorShapes[mapName])
     opened.push(created)
     return created
@@ -54,7 +62,9 @@ export function openSensorFilter(links: NetlinkSocket, name: string): SensorFilt
       const program = sensorProgram(direction === 'ingress' ? 'ingress' : 'delivery')
       const fd = loadProgram(filterName, { ...program, functions: [] }, maps)
       programs.set(direction, fd)
-      if (direction === 'ingress') attachFilter(links, own, direction, filterName, fd)
+      if (direction !== 'ingress') continue
+      if (isFirst) onFirst()
+      attachFilter(links, own, direction, filterName, fd)
     }
     return { maps, attach: (index) => tryAttach(links, index, programs), close: release }
   } catch (error) {
@@ -63,11 +73,6 @@ export function openSensorFilter(links: NetlinkSocket, name: string): SensorFilt
     console.error(`midonet: warning: allowed traffic is not recorded: ${error.message}`)
     return undefined
   }
-}
-
-/** Returns whether an interface has a sensor. Replacing one is atomic, but the first one needs a new qdisc. */
-export function hasSensor(links: NetlinkSocket, index: number): boolean {
-  return directions.some((direction) => findFilter(links, index, direction)?.name === filterName)
 }
 
 /** Detaches the sensor from an interface, if it has one. */

@@ -1,5 +1,5 @@
 /** The vports: interfaces that are attached to the datapath, each with an upcall socket. */
-import { DatapathError, type OutdatedPorts, type Sensor, type Vport } from '../datapath.ts'
+import { DatapathError, type Sensor, type Vport } from '../datapath.ts'
 import { SensorReader } from '../ebpf/sensor/reader.ts'
 import { borrow, restore } from '../linux/interface-restore.ts'
 import { monitorLinks } from '../linux/link-monitor.ts'
@@ -7,15 +7,26 @@ import { NetlinkError, NetlinkSocket } from '../linux/netlink.ts'
 import { disableIpv6, raiseLink, routeProtocol } from '../linux/rtnetlink.ts'
 import { close, interfaceIndex, interfaceName } from '../linux/syscall.ts'
 import { openUpcallSocket, portIdOf, type Receiver } from './channel.ts'
+import { removeEntries } from './ct/clean.ts'
 import type { Module } from './module.ts'
 import { vportInternal, vportNetdev, vportsMax } from './protocol.ts'
-import { detachSensor, hasSensor, openSensorFilter, type SensorFilter } from './sensor.ts'
+import { detachSensor, openSensorFilter, type SensorFilter } from './sensor.ts'
 
 interface Port {
   readonly vport: Vport
   readonly type: number
   readonly ifindex: number
   readonly fd: number
+}
+
+/**
+ * Removes the flows and connections of a version before 0.3.0, which had another sensor or none. The vports stay,
+ * because the host would route the packets of a detached interface. Without flows, those wait for the agent.
+ */
+function discardState(module: Module): void {
+  if (module.vports().length === 0) return
+  module.removeFlows()
+  removeEntries()
 }
 
 /** Attaches and detaches vports. */
@@ -33,16 +44,7 @@ export class VportTable {
   /** Receives the upcalls that belong to no vport. While it is open, no other agent can start. */
   readonly #own: number
   readonly #filter: SensorFilter | undefined
-  /** The adopted vports that have no sensor yet. */
-  readonly #withoutSensor = new Set<number>()
   readonly sensor: Sensor | undefined
-  readonly outdated: OutdatedPorts = {
-    vports: this.#withoutSensor,
-    update: () => {
-      for (const [number, { ifindex }] of this.#ports)
-        if (this.#withoutSensor.delete(number)) this.#filter?.attach(ifindex)
-    },
-  }
 
   /** @throws DatapathError `EBUSY` */
   constructor(name: string, module: Module, receiver: Receiver) {
@@ -52,7 +54,7 @@ export class VportTable {
     this.#own = openUpcallSocket(this.#ownId)
     receiver.add(this.#own)
     disableIpv6(name)
-    this.#filter = openSensorFilter(this.#links, name)
+    this.#filter = openSensorFilter(this.#links, name, () => discardState(module))
     this.sensor =
       this.#filter &&
       new SensorReader(this.#filter.maps, {
@@ -65,9 +67,7 @@ export class VportTable {
       const fd = this.#openSocket(number)
       module.directVport(number, this.#ownId | number)
       this.#remember({ vport: { number, name: interfaceName }, type, ifindex, fd })
-      if (type !== vportNetdev || this.#filter === undefined) continue
-      if (hasSensor(this.#links, ifindex)) this.#filter.attach(ifindex)
-      else this.#withoutSensor.add(number)
+      if (type === vportNetdev) this.#filter?.attach(ifindex)
     }
     this.#monitor.watch((events) => {
       for (const event of events)
@@ -162,7 +162,6 @@ export class VportTable {
   #forget({ vport, ifindex, fd }: Port): void {
     this.#ports.delete(vport.number)
     this.#numbers.delete(ifindex)
-    this.#withoutSensor.delete(vport.number)
     this.#list = undefined
     this.#receiver.overrunsBySocket.delete(fd)
     close(fd)

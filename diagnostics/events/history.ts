@@ -26,7 +26,7 @@ export class EventHistory {
   /** Whether the file may end in an incomplete line. */
   #isTorn = false
 
-  /** Loads the events of earlier agents. Damaged lines, which a crash leaves, are skipped. */
+  /** Loads the events of previous agents. Damaged lines, which a crash leaves, are skipped. */
   constructor(scope: Scope, path: string) {
     this.#path = path
     this.#file = new StateFile(scope, {

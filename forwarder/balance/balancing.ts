@@ -4,8 +4,6 @@
  */
 import type { Datapath, TrackedConnection } from '../../datapath/datapath.ts'
 import { connectionProtocol, isIpv6Connection, reverseTuple } from '../../packet/connection.ts'
-import { directOrigin } from '../../packet/ct.ts'
-import { isSameAddress } from '../../packet/translate.ts'
 import type { FlowStateCause } from '../../problems/balancer.ts'
 import type { Problem } from '../../problems/index.ts'
 import { balancersOf } from '../../simulator/balancer/addresses.ts'
@@ -13,9 +11,8 @@ import { invalidateBalancer } from '../../simulator/compile/balancer.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { limits as balancerLimits } from '../../simulator/device/balancer.ts'
 import type { VirtualPort, VirtualRouter } from '../../simulator/device/device.ts'
-import { ownOrigin } from '../../simulator/device/origins.ts'
 import { keyKinds, type StateEntry } from '../../simulator/state/entry.ts'
-import { ctZoneOf, ctZones } from '../../simulator/state/zones.ts'
+import { ctZoneOf } from '../../simulator/state/zones.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import type { Change } from '../../topology/store/store.ts'
 import { frameOf, originOf } from '../offload/convert.ts'
@@ -68,8 +65,6 @@ export class Balancing {
   readonly #causes = new Map<VirtualRouter, FlowStateCause | undefined>()
   /** The converted entries with the times of their removal, in that order. */
   readonly #retained = new Map<StateEntry, number>()
-  /** Whether the previous agent had pools. Those of 0.2.0 and earlier versions have none. */
-  readonly #hadPools: boolean
   #isSettled = false
   #nextSweepMs = 0
 
@@ -78,7 +73,6 @@ export class Balancing {
     this.#dependencies = dependencies
     this.#placement = new BalancerPlacement(topology)
     this.#pools = datapath.pools && new PoolWriter(datapath.pools)
-    this.#hadPools = (datapath.pools?.ids().length ?? 0) > 0
     topology.zones.memberFor = (pool, key) => this.#pools?.memberFor(pool, key)
   }
 
@@ -135,7 +129,6 @@ export class Balancing {
     this.#placeAll()
     this.#isSettled = true
     for (const router of this.#causes.keys()) {
-      if (!this.#hadPools) this.#upgrade(router)
       if (router.zone.isInDatapath) {
         this.#toDatapath(router)
         this.#relocate(router, canMove)
@@ -211,8 +204,7 @@ export class Balancing {
     const { datapath, now } = this.#dependencies
     if (this.#causes.has(router)) this.#export(router, this.#halvesOf(router))
     if (datapath.pools?.ids().length) this.#pools?.exportAffinities(router.balancer, now())
-    for (const which of ctZones.router)
-      datapath.connections?.flushZone(ctZoneOf(router.zone, which))
+    datapath.connections?.flushZone(ctZoneOf(router.zone, 'balance'))
   }
 
   /** Sends the connections of some ports to the hosts that have their ends now. */
@@ -250,29 +242,10 @@ export class Balancing {
     invalidate(tags)
   }
 
-  /** Includes the hairpin SNAT that an earlier version has left in a zone of its own. */
   #halvesOf(router: VirtualRouter): readonly Half[] {
     const zone = ctZoneOf(router.zone, 'balance')
-    const source = ctZoneOf(router.zone, 'source')
-    const all = this.#dependencies.datapath.connections?.list(
-      (found) => found === zone || found === source,
-    )
-    return [...(all ?? [])].map((found) =>
-      locate(found.zone === zone ? found : { ...found, zone, mark: ownOrigin }, router),
-    )
-  }
-
-  /** Gives the connections of an earlier version their origins. */
-  #upgrade(router: VirtualRouter): void {
-    const { connections } = this.#dependencies.datapath
-    if (connections === undefined || !router.zone.isInDatapath) return
-    for (const { connection } of this.#halvesOf(router)) {
-      const { dst } = originOf(connection)
-      if (!isSameAddress(dst, connection.translated?.dst ?? dst)) continue
-      connections.remove(connection)
-      connections.put({ ...connection, mark: connection.mark || directOrigin })
-    }
-    connections.flushZone(ctZoneOf(router.zone, 'source'))
+    const all = this.#dependencies.datapath.connections?.list((found) => found === zone)
+    return [...(all ?? [])].map((found) => locate(found, router))
   }
 
   /** Returns whether the datapath has a half, and otherwise removes the one that has its replies. */

@@ -91,8 +91,6 @@ export class FlowInstaller implements FlowUse {
   readonly #ingresses = new Map<number, Ingress>()
   /** The ingress that had the most flows when it last got one. */
   #largest: Ingress = { vport: 0, flows: 0 }
-  /** The adopted flows with a guard whose mask this version would not choose. */
-  #inherited: Flow[] = []
   readonly #datapath: Datapath
   readonly #now: () => number
   readonly #idleMs: number
@@ -217,20 +215,11 @@ export class FlowInstaller implements FlowUse {
     return actions.length === 0 ? this.#idleMs : Number.POSITIVE_INFINITY
   }
 
-  /** Registers a flow that is already in the datapath. An outdated one stays until `removeInherited`. */
-  take(id: FlowId, flow: NewFlow, usedMs: number, isOutdated = false): Flow | undefined {
+  /** Registers a flow that is already in the datapath. */
+  take(id: FlowId, flow: NewFlow, usedMs: number): Flow | undefined {
     this.#add(id, flow, usedMs)
     if (flow.actions.length > 0) this.onForward?.(flow)
-    const taken = this.table.get(id)
-    if (taken !== undefined && isOutdated) this.#inherited.push(taken)
-    return taken
-  }
-
-  /** Removes the outdated flows once preparation has replaced them. Those of earlier versions hold many masks. */
-  removeInherited(): void {
-    for (const flow of this.#inherited)
-      if (this.table.get(flow.id) === flow && flow.pin === undefined) this.#remove(flow)
-    this.#inherited = []
+    return this.table.get(id)
   }
 
   isUsed(tag: Tag): boolean {

@@ -74,7 +74,7 @@ export class Masks {
     return use
   }
 
-  /** Returns whether a flow can have a mask without displacing another. An earlier version may have left too many. */
+  /** Returns whether a flow can have a mask without displacing another. */
   hasRoomFor(mask: FlowKey, isPinned = false): boolean {
     const { flows, name } = this.#find(mask)
     if (flows > 0) return true

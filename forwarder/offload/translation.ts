@@ -57,7 +57,8 @@ export function translationsOf(
 export interface Placed {
   readonly connection: TrackedConnection
   readonly zone: Zone
-  readonly which: CtZone
+  /** `source` is the hairpin SNAT of a load balancer. */
+  readonly which: CtZone | 'source'
 }
 
 /** The most tuples that one search follows. A packet is translated at most once in each pass. */
@@ -77,9 +78,7 @@ export function findTranslations(
   // The iteration also visits the frames that are added.
   for (const frame of frames)
     for (const zone of zones)
-      for (const which of ctZones[zone.kind]) {
-        const isHairpin = which === 'source'
-        const number = isHairpin ? ctZoneOf(zone, 'balance') ^ ownOrigin : ctZoneOf(zone, which)
+      for (const [which, number] of zonesToSearch(zone)) {
         const connection = connections.find(frame, number >>> 0)
         if (connection === undefined) continue
         const name = `${connection.zone} ${connection.key}`
@@ -92,6 +91,11 @@ export function findTranslations(
         if (frames.length < tuplesMax) frames.push(...adjacentFrames(connection))
       }
   return [...found.values()]
+}
+
+function zonesToSearch(zone: Zone): readonly (readonly [Placed['which'], number])[] {
+  const own = ctZones[zone.kind].map((which) => [which, ctZoneOf(zone, which)] as const)
+  return zone.kind === 'router' ? [...own, ['source', ctZoneOf(zone, 'balance') ^ ownOrigin]] : own
 }
 
 /** Like `adjacentFrames`, for a translation in flow state. */

@@ -92,7 +92,6 @@ export class FlowPreparation {
     if (this.#preparer === undefined) return
     if (this.#change !== undefined) this.#marks?.survey(localPorts(), this.#change === 'first')
     this.#change = undefined
-    if (!this.#preparer.hasWork) flows.removeInherited()
     const used = [flows.table.pinned, datapath.counters().masks, senders?.zones.size ?? 0]
     if (used.some((count, at) => count < (this.#used[at] ?? 0))) this.#preparer.retry()
     this.#used = used

@@ -246,7 +246,7 @@ function gatewayTo({ link6, routerAddress }: DesiredUplink, dst: string): string
   return isIpv6(dst) ? link6?.inside : routerAddress
 }
 
-/** Up to version 0.2.0, a gateway had no prefix. Network managers also set the flag, on link-local addresses. */
+/** The flag is irrelevant for a single address. Network managers also set it, on link-local addresses. */
 function isGatewayAddress({ cidr, noPrefixRoute }: InterfaceAddress): boolean {
   if (/[.]\d+\/32$|\/128$/.test(cidr)) return true
   return noPrefixRoute === true && !/^fe80:|^169\.254\..*\/16$/.test(cidr)
@@ -268,19 +268,17 @@ function ensureAddresses(
   }
   for (const cidr of wanted) {
     if (existing.has(cidr)) continue
-    // The kernel removes all IPv4 addresses of a subnet together with the first one.
-    for (const other of obsolete) if (subnetOf(other) === subnetOf(cidr)) remove(other)
-    const address = addressOf(cidr)
-    const replaces = [...obsolete].find((other) => addressOf(other) === address)
+    // The kernel removes all IPv4 addresses of a subnet together with the first one, and rejects an IPv6 address
+    // that exists with another prefix length.
+    for (const other of obsolete)
+      if (subnetOf(other) === subnetOf(cidr) || addressOf(other) === addressOf(cidr)) remove(other)
     // The containers are behind the router, so their subnet must not be on the link.
-    const noPrefixRoute = uplink.gateways.includes(cidr)
-    links.addAddress(uplink.interface, cidr, { noPrefixRoute, replaces })
-    if (replaces === undefined) note(`address ${cidr} added`)
-    else {
-      // An upgrade changes the prefix length, which must not be reported as a repair.
-      obsolete.delete(replaces)
-      for (const route of routesOf(uplink)) if (route.source === address) links.setRoute(route)
-    }
+    links.addAddress(uplink.interface, cidr, { noPrefixRoute: uplink.gateways.includes(cidr) })
+    note(`address ${cidr} added`)
+    // The removal of an address also takes it from the routes whose source it was.
+    if (found.some((other) => addressOf(other) === addressOf(cidr)))
+      for (const route of routesOf(uplink))
+        if (route.source === addressOf(cidr)) links.setRoute(route)
   }
   for (const cidr of obsolete) remove(cidr)
 }

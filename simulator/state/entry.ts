@@ -200,7 +200,7 @@ export function idleLimitMs(entry: StateEntry): number {
   return Math.min(idleMsMax, lifetimeOf(entry.protocol, connectionFlagsOf(entry)))
 }
 
-/** The flags of an entry in the wire format. Earlier releases ignore `halfOpen`. */
+/** The flags of an entry in the wire format. */
 export const entryFlags = {
   replied: 1,
   finForward: 2,

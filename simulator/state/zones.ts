@@ -37,11 +37,11 @@ export interface Zone {
 
 /**
  * The datapath zones for each kind of zone. An uplink has one for outbound connections, one for inbound
- * connections and one for hairpin SNAT. Only 0.2.0 and earlier versions use a load balancer's zone `source`.
+ * connections and one for hairpin SNAT.
  */
 export const ctZones = {
   port: ['out', 'in', 'hairpin'],
-  router: ['balance', 'source'],
+  router: ['balance'],
   bridge: [],
 } as const
 /** One of the datapath zones in `ctZones`. */

@@ -51,8 +51,7 @@ export class FakeHost {
     setUp: (name) => this.#change(name, { up: true }),
     setDown: (name) => this.#change(name, { up: false }),
     setMtu: (name, mtu) => this.#change(name, { mtu }),
-    addAddress: (name, cidr, { noPrefixRoute, replaces } = {}) => {
-      if (replaces !== undefined) this.links.removeAddress(name, replaces)
+    addAddress: (name, cidr, { noPrefixRoute } = {}) => {
       const address = { interface: name, cidr, ...(noPrefixRoute && { noPrefixRoute }) }
       this.#addresses.push(address)
       this.emit({ kind: 'address', ...address, isRemoved: false })

@@ -4,7 +4,7 @@ import { constants, tmpdir } from 'node:os'
 import test from 'ava'
 import { openFrr } from '../../bgp/frr.ts'
 import { NetlinkError, type NetlinkSocket } from '../../datapath/linux/netlink.ts'
-import { hasOtherFilters } from '../../datapath/linux/tc.ts'
+import { findFilter } from '../../datapath/linux/tc.ts'
 import { kernelSettings } from '../../gateway/host/exec.ts'
 
 test('a kernel setting that cannot be read is not missing', (t) => {
@@ -27,5 +27,5 @@ test("a failed dump does not hide another program's filters", (t) => {
   const dump: NetlinkSocket['dump'] = () => {
     throw new NetlinkError('filters', constants.errno.ENOBUFS, undefined)
   }
-  t.throws(() => hasOtherFilters({ dump } as NetlinkSocket, 1, 'ours'), { code: 'ENOBUFS' })
+  t.throws(() => findFilter({ dump } as NetlinkSocket, 1, 'ingress'), { code: 'ENOBUFS' })
 })

@@ -1,11 +1,15 @@
-/** Runs in a guest (test/vm): the adoption of vports without a sensor, as the agent of 472bb45 leaves them. */
+/** Runs in a guest (test/vm): the adoption of a datapath, and the rebuilding of one from before 0.3.0. */
 import test, { type ExecutionContext } from 'ava'
+import { keyOfFrame } from '../../datapath/connection-lookup.ts'
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import { interfaceIndex } from '../../datapath/linux/syscall.ts'
-import { findFilter, removeClsact } from '../../datapath/linux/tc.ts'
+import { findFilter, removeFilter } from '../../datapath/linux/tc.ts'
+import { readEntry } from '../../datapath/ovs/ct/entry.ts'
+import { TableScan } from '../../datapath/ovs/ct/scan.ts'
 import { type OvsDatapath, openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
+import { connectionOf } from '../../packet/connection.ts'
 import { host, put, Topology } from '../forwarder/world.ts'
 import { enterFreshNetwork, TapPort } from '../lab/datapath/tap-port.ts'
 import { frame } from '../packet/frame.ts'
@@ -16,6 +20,23 @@ const [left, right] = [new TapPort('mda'), new TapPort('mdb')]
 const macOf = ({ name }: TapPort) => `02:00:00:00:00:0${name.at(-1)}`
 const hasSensor = ({ name }: TapPort) =>
   findFilter(links, interfaceIndex(name), 'egress')?.name === 'midonet_sensor'
+
+const ip = 'ipv4(src=10.1.0.1,dst=10.1.0.2,proto=17,tos=0,ttl=64,frag=no),udp(src=1,dst=2)'
+const packet = frame(`eth(src=02:00:00:00:00:01,dst=02:00:00:00:00:02),eth_type(0x0800),${ip}`)
+const key = connectionOf(packet, keyOfFrame(packet))?.key ?? new Uint32Array()
+const connection = { zone: 7, key, mark: 0, flags: 0, leftMs: 60_000 }
+
+/** Counts MidoNet's entries in the kernel's table, also those of zones that no agent knows. */
+function kernelEntries(): number {
+  const scan = new TableScan()
+  let count = 0
+  while (!scan.isComplete)
+    scan.next((bytes, at) => {
+      if (readEntry(bytes, at) !== undefined) count++
+    })
+  scan.close()
+  return count
+}
 
 function startForwarder(datapath: OvsDatapath): Forwarder {
   const forwarder = new Forwarder({ datapath, host, now: () => performance.now(), epoch: 1 })
@@ -33,7 +54,6 @@ function startForwarder(datapath: OvsDatapath): Forwarder {
 
 /** Sends a packet, and returns whether the kernel has forwarded it without the agent. */
 function passes(from: TapPort, to: TapPort): boolean {
-  const ip = 'ipv4(src=10.1.0.1,dst=10.1.0.2,proto=17,tos=0,ttl=64,frag=no),udp(src=1,dst=2)'
   to.take()
   from.send(frame(`eth(src=${macOf(from)},dst=${macOf(to)}),eth_type(0x0800),${ip}`))
   return to.take().length === 1
@@ -50,32 +70,40 @@ function runPreviousAgent(t: ExecutionContext): void {
   t.true(passes(left, right) && passes(right, left))
 }
 
-test.serial('packets for a vport wait for the agent while the vport gets its sensor', (t) => {
+/** Leaves a tracked connection in the kernel. */
+function trackConnection(): void {
+  const datapath = openOvsDatapath()
+  datapath.connections?.put(connection)
+  datapath.close()
+}
+
+test.serial('a datapath without the current sensor loses its state, but keeps its vports', (t) => {
   runPreviousAgent(t)
-  removeClsact(links, interfaceIndex(right.name))
+  trackConnection()
+  removeFilter(links, interfaceIndex('midonet'), 'ingress')
   const datapath = openOvsDatapath()
   t.teardown(() => datapath.close())
-  t.false(hasSensor(right), 'the kernel drops the packets of a flow while it adds the qdisc')
-
-  const { outdatedPorts } = datapath
-  const update = outdatedPorts.update.bind(outdatedPorts)
-  const passed: boolean[] = []
-  outdatedPorts.update = () => {
-    passed.push(passes(left, right), passes(right, left))
-    update()
-  }
-  const forwarder = startForwarder(datapath)
-  t.deepEqual(passed, [false, true])
-  t.true(hasSensor(right))
-  forwarder.round(32)
-  t.is(right.take().length, 1)
+  t.deepEqual([...datapath.flows()], [])
+  t.is(kernelEntries(), 0)
+  t.deepEqual(
+    datapath
+      .ports()
+      .map(({ name }) => name)
+      .sort(),
+    [left.name, right.name],
+  )
+  t.false(passes(left, right))
+  startForwarder(datapath).round(32)
+  t.is(right.take().length, 1, 'the packet has waited for the agent')
   t.true(passes(left, right))
 })
 
-test.serial('vports that have a sensor keep their flows', (t) => {
+test.serial('a datapath with the current sensor keeps its flows and connections', (t) => {
   runPreviousAgent(t)
+  trackConnection()
   const datapath = openOvsDatapath()
   t.teardown(() => datapath.close())
+  t.is(kernelEntries(), 1)
   startForwarder(datapath)
   t.true(passes(left, right) && passes(right, left))
   t.true(hasSensor(left) && hasSensor(right))

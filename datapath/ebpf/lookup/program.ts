@@ -192,7 +192,6 @@ function emitSearch(a: Assembler): void {
   a.when(r1, 'lt', guardedFlow, 'matched')
   a.op('sub', r1, guardedFlow)
   a.store(u32, fp, local.node, r1)
-  // The lookup fails for a guard of an earlier version, until the agent has converted it.
   findNode(a)
   a.store(u32, fp, local.node, 0)
   a.when(r0, 'eq', 0, 'step')

@@ -1,4 +1,4 @@
-/** Removal of MidoNet's netfilter state after its datapath has been deleted. */
+/** Removal of MidoNet's netfilter state when no flow uses it. */
 import { readEntry } from './entry.ts'
 import { TableScan } from './scan.ts'
 import { removePolicies } from './timeouts.ts'
@@ -7,8 +7,8 @@ import { openTable } from './tracking.ts'
 /** The flows that refer to the timeout policies are freed shortly after their datapath. */
 const retry = { tries: 40, tryMs: 50 } as const
 
-/** Removes all entries with MidoNet's label, and its timeout policies. @throws DatapathError, SystemCallError */
-export function removeConnections(): void {
+/** Removes all entries with MidoNet's label. @throws DatapathError, SystemCallError */
+export function removeEntries(): void {
   const table = openTable()
   if (table === undefined) return
   const scan = new TableScan()
@@ -18,11 +18,22 @@ export function removeConnections(): void {
         const entry = readEntry(bytes, at)
         if (entry !== undefined) table.remove(entry)
       })
+  } finally {
+    scan.close()
+    table.close()
+  }
+}
+
+/** Removes the entries and the timeout policies of a deleted datapath. @throws DatapathError, SystemCallError */
+export function removeConnections(): void {
+  removeEntries()
+  const table = openTable()
+  if (table === undefined) return
+  try {
     const sleepCell = new Int32Array(new SharedArrayBuffer(4))
     for (let left = retry.tries; left > 0 && !removePolicies(table); left--)
       Atomics.wait(sleepCell, 0, 0, retry.tryMs)
   } finally {
-    scan.close()
     table.close()
   }
 }

@@ -89,7 +89,7 @@ export class KernelConnections implements Connections {
     const entry = packet && this.#get(zone, packet)
     if (packet === undefined || entry === undefined) return 'other'
     const { flags } = describe(zone, entry)
-    // The module also writes the mark for a reply that rules accept, and earlier versions recorded no side.
+    // The module also writes the mark for a reply that rules accept.
     // The side is therefore trusted only if the current rules wrote it.
     const isCurrent = ((entry.mark ^ mark) & ~openedBy.mask) === 0
     const known = isCurrent ? entry.mark : entry.mark & ~openedBy.mask

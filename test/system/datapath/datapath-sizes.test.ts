@@ -1,12 +1,18 @@
-/** The sizes of the maps, and their change at a restart, on the real kernel. */
-import test from 'ava'
+/** The sizes of the maps, and their change or replacement at a restart, on the real kernel. */
+import test, { type ExecutionContext } from 'ava'
 import { capacityOf } from '../../../core/host/capacity.ts'
-import { findAttached } from '../../../datapath/ebpf/attach.ts'
+import { openDatapath } from '../../../core/worker/open-datapath.ts'
+import { Assembler, r0, r1 } from '../../../datapath/ebpf/assembler.ts'
+import { attach, attachFilter, findAttached } from '../../../datapath/ebpf/attach.ts'
+import { type BpfMap, describeProgramFd, loadProgram } from '../../../datapath/ebpf/bpf.ts'
 import { type EbpfDatapath, openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
-import type { MapSizes } from '../../../datapath/ebpf/maps.ts'
+import { adoptMaps, closeMaps, type MapSizes } from '../../../datapath/ebpf/maps.ts'
 import { NetlinkSocket } from '../../../datapath/linux/netlink.ts'
 import { listLinks, routeProtocol } from '../../../datapath/linux/rtnetlink.ts'
+import { close, interfaceIndex } from '../../../datapath/linux/syscall.ts'
+import { findFilter } from '../../../datapath/linux/tc.ts'
 import { createKey } from '../../../packet/flow-key.ts'
+import { contains } from '../../../values/lookup.ts'
 import { TrackedNet, udp } from '../../datapath/suite-track.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/datapath/tap-port.ts'
 
@@ -67,6 +73,65 @@ test.serial('an upgrade shrinks the connection table only if its connections fit
     t.is(mapsMb() < large / 2, shrinks)
     t.true(ports.every((port) => upgraded.passes('back', reply(port))))
   }
+})
+
+/** Loads a program that refers to some maps, and drops all packets. */
+function loadDropping(t: ExecutionContext, maps: Readonly<Record<string, BpfMap>>) {
+  const a = new Assembler()
+  for (const name of Object.keys(maps)) a.map(r1, name)
+  a.mov(r0, 2)
+  a.exit()
+  const fd = loadProgram('midonet_old', { ...a.finish(), functions: [] }, maps)
+  t.teardown(() => close(fd))
+  return { fd, id: describeProgramFd(fd).id }
+}
+
+for (const [title, missing, isAdopted] of [
+  ['from before 0.3.0 are replaced', ['points', 'pools', 'affinities'], false],
+  ['of a kernel without BTF are adopted', ['pools', 'affinities', 'floods'], true],
+] as const)
+  test.serial(`the maps ${title}`, (t) => {
+    const links = new NetlinkSocket(routeProtocol)
+    t.teardown(() => links.close())
+    t.true(openAfterBoot(small).passes('there', request(1)))
+    const ports = current.ports()
+    const programIds = () =>
+      ports.map(({ number }) => findAttached(links, number, 'midonet')?.programId ?? 0)
+    const maps = adoptMaps(programIds()[0] ?? 0, small) ?? t.fail()
+    const used = Object.entries(maps.byName).filter(([name]) => !contains(missing, name))
+    const old = loadDropping(t, Object.fromEntries(used))
+    closeMaps(maps)
+    for (const { number: index, name: interfaceName } of ports)
+      attach(links, { index, interfaceName, direction: 'ingress' }, 'midonet', old)
+
+    current.close()
+    current = openEbpfDatapath({ sizes: small })
+    t.is([...current.flows()].length, isAdopted ? 2 : 0)
+    t.is([...current.connections.list()].length, isAdopted ? 1 : 0)
+    t.deepEqual(current.ports(), ports)
+    t.false(programIds().some((id) => id === 0 || id === old.id))
+    t.is(reopen(small).passes('back', reply(1)), isAdopted)
+  })
+
+test.serial('the filters of the fast path are removed at a start', async (t) => {
+  const links = new NetlinkSocket(routeProtocol)
+  t.teardown(() => links.close())
+  const device = new TapPort('wan')
+  const index = interfaceIndex(device.name)
+  const directions = ['ingress', 'egress'] as const
+  const names = () => directions.map((direction) => findFilter(links, index, direction)?.name)
+  for (const direction of directions)
+    attachFilter(links, index, direction, 'midonet-fast', loadDropping(t, {}).fd)
+  t.deepEqual(names(), ['midonet-fast', 'midonet-fast'])
+  current.close()
+  const { datapath } = await openDatapath({
+    datapath: 'ebpf',
+    stateDir: '/nonexistent',
+    sizes: small,
+  })
+  datapath.close()
+  current = openEbpfDatapath()
+  t.deepEqual(names(), [undefined, undefined])
 })
 
 test.serial('a higher flow limit takes effect at a restart, and keeps the flows', (t) => {

@@ -208,30 +208,3 @@ test.serial('a listener that throws does not keep the events from the others', (
   t.throws(() => links.deliver(), { message: 'a bug' })
   t.true(received.some((event) => event.kind === 'link' && event.link?.mtu === 2000))
 })
-
-test.serial('an address gets another prefix length, and only its local route remains', (t) => {
-  const { links } = start(t)
-  ip('link set lo up', 'link add a0 up type veth peer name a1', 'link set a1 up')
-  writeFileSync('/proc/sys/net/ipv6/conf/a0/disable_ipv6', '0')
-  const routesTo = (address: string) =>
-    execFileSync(
-      'ip',
-      [address.includes(':') ? '-6' : '-4', 'route', 'show', 'table', 'all', 'match', address],
-      { encoding: 'utf8' },
-    )
-  for (const [address, before, after] of [
-    ['10.1.0.1', 32, 24],
-    ['fd00:1::1', 128, 64],
-  ] as const) {
-    const [replaces, cidr] = [`${address}/${before}`, `${address}/${after}`]
-    links.addAddress('a0', replaces)
-    links.addAddress('a0', cidr, { noPrefixRoute: true, replaces })
-    t.deepEqual(
-      [...links.addresses(), ...links.addresses6()].filter((found) =>
-        found.cidr.startsWith(address),
-      ),
-      [{ interface: 'a0', cidr, noPrefixRoute: true }],
-    )
-    t.regex(routesTo(address), /^local .* proto kernel .*\n$/)
-  }
-})
