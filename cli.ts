@@ -2,13 +2,7 @@
 /** The `midonet` executable. Subcommands are loaded on demand, because `cli` and `run` must start quickly. */
 
 const [first, ...others] = process.argv.slice(2)
-const shellWords =
-  first === 'apply'
-    ? [first, ...others]
-    : first === 'help' && others[0] === 'cli'
-      ? ['--help']
-      : undefined
-const [word, rest] = shellWords === undefined ? [first, others] : ['cli', shellWords]
+const [word, rest] = first === 'help' && others[0] === 'cli' ? ['cli', ['--help']] : [first, others]
 const runAgent = () => import('./main.js')
 // The agent would keep the code of the other commands in memory.
 if (word === 'agent' && rest.length === 0) await runAgent()

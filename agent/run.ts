@@ -8,7 +8,6 @@ import { removeOwnPidFile, writePidFile } from '../core/host/pid-file.ts'
 import { createStopper } from '../core/restart.ts'
 import { doubtfulVariables, readSettings } from '../core/settings.ts'
 import { readTimers } from '../core/timers.ts'
-import { fastPathRemoved } from '../diagnostics/status/fast-path.ts'
 import { stackOf } from '../files/stack.ts'
 import { Emitter } from '../runtime/emitter.ts'
 import { violatedInvariants } from '../runtime/invariant.ts'
@@ -28,7 +27,6 @@ export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   checkProxySocket(settings)
   const timers = readTimers(process.env)
   for (const warning of doubtfulVariables(process.env)) console.error(`midonet: ${warning}`)
-  if (settings.fastPath === 'on') console.error(`midonet: ${fastPathRemoved}`)
   const scope = new Scope()
   scope.addProblems('assertions', violatedInvariants)
   const reloads = new Emitter()

@@ -38,12 +38,12 @@ export interface StartedJob {
   readonly dns: string
   /** The paths on the host that give control of Docker or the agent. */
   readonly controlPaths: readonly string[]
-  /** The address at which the job reaches the host. Version 0.2.0 sends none of the following fields. */
-  readonly gateway?: string
+  /** The address at which the job reaches the host. */
+  readonly gateway: string
   /** The allowed entries, including those of stored lists. */
-  readonly entries?: readonly string[]
+  readonly entries: readonly string[]
   /** The entries that protect or allow less than they seem to. */
-  readonly warnings?: readonly string[]
+  readonly warnings: readonly string[]
 }
 
 /** The response of `POST /jobs/end`. */

@@ -23,7 +23,6 @@ import { isDeepStrictEqual } from 'node:util'
 import { readIfExists, writeAtomic } from '../files/file.ts'
 import { type Run, startDaemon } from '../gateway/host/exec.ts'
 import { realClock } from '../runtime/clock.ts'
-import { isIpv6 } from '../topology/cidr.ts'
 import { hasCode } from '../values/error.ts'
 import {
   type BgpSession,
@@ -43,10 +42,10 @@ const netlinkBytes = 90_000_000
 type Name = (typeof names)[number]
 
 /**
- * The formats of `applied.json`. An agent restarts bgpd if it cannot read the file. Released agents read only the
- * first format, and could not undo a drain or IPv6 settings, or finish a change.
+ * The format of `applied.json`. The lower numbers denote files without some of the optional fields. An agent restarts
+ * bgpd if it cannot read the file.
  */
-const versions = { plain: 1, extended: 2, changing: 3 } as const
+const version = 3
 
 /** The content of `applied.json`. With `previous`, the daemon is anywhere between that configuration and `config`. */
 interface Applied {
@@ -273,11 +272,6 @@ class Frr implements RoutingDaemon {
 
   #writeApplied({ config, previous }: Applied): void {
     const path = this.#path('applied.json')
-    const isExtended =
-      config.peers.some(({ address, drain }) => drain !== undefined || isIpv6(address)) ||
-      config.networks.some(isIpv6)
-    const finished = isExtended ? versions.extended : versions.plain
-    const version = previous === undefined ? finished : versions.changing
     writeAtomic(path, JSON.stringify({ version, config, previous }), { mode: 0o600 })
   }
 
@@ -287,7 +281,7 @@ class Frr implements RoutingDaemon {
     if (text === undefined) return undefined
     try {
       const read = JSON.parse(text)
-      if (!Object.values(versions).includes(read.version)) return undefined
+      if (!(read.version <= version)) return undefined
       // No validation is needed, because `#writeApplied` wrote the file atomically in this format.
       const config: SpeakerConfig = {
         ...read.config,

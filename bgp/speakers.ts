@@ -90,7 +90,7 @@ export interface SessionStatus {
   readonly received: number
   readonly advertised: number
   readonly bfd: string | undefined
-  /** Why the session last ended or failed to start. Agents of earlier versions omit it. */
+  /** Why the session last ended or failed to start, if it has. */
   readonly lastReset?: string | undefined
 }
 

@@ -43,13 +43,33 @@ type Filters = Readonly<Record<string, string>>
 
 const limits = { responseMs: 30_000, responseSizeMax: 256 * 1024 * 1024, pageSize: 10_000 } as const
 
+/** A kind of object that version 0.3.0 has introduced. */
+const requiredKind: Kind = 'hostQuery'
+
 /** A client of one agent. It reuses its connection for consecutive requests. */
 export class Client {
   readonly #settings: ClientSettings
   readonly #agent = new Agent({ keepAlive: true, maxSockets: 4 })
+  #isAgentChecked = false
 
   constructor(settings: ClientSettings) {
     this.#settings = settings
+  }
+
+  /**
+   * Rejects an agent before version 0.3.0, which would ignore parts of requests. All requests but that for the status
+   * do this first. The status has the version, but it waits for Docker, so the kinds of objects serve instead.
+   * @throws CliError
+   */
+  async checkAgent(): Promise<void> {
+    if (this.#isAgentChecked) return
+    const { kinds } = fieldsOf((await this.#send('GET', '/v1')).value)
+    if (Array.isArray(kinds) && !kinds.includes(requiredKind))
+      throw new CliError(
+        'REFUSED',
+        'the running agent is older than version 0.3.0, which this command requires; upgrade the agent and restart it',
+      )
+    this.#isAgentChecked = true
   }
 
   /** Lists all objects of a kind whose fields match the filters. @throws CliError */
@@ -114,7 +134,7 @@ export class Client {
 
   /** Posts a request whose response has one JSON value per line, and passes each on as it arrives. */
   async stream(path: string, body: unknown, receiver: (value: unknown) => void): Promise<void> {
-    await this.#request('POST', path, body, false, async (incoming) => {
+    await this.#request('POST', path, body, async (incoming) => {
       if (incoming.statusCode !== 200) return receive(incoming)
       const lines = createInterface({ input: incoming })
       // An agent that ends in the middle leaves the stream without its last value.
@@ -140,6 +160,17 @@ export class Client {
     method: string,
     path: string,
     body?: unknown,
+    read = receive,
+  ): Promise<ApiResponse> {
+    // An agent that is starting responds only to this request.
+    if (!path.startsWith('/status')) await this.checkAgent()
+    return this.#send(method, path, body, false, read)
+  }
+
+  async #send(
+    method: string,
+    path: string,
+    body?: unknown,
     isRetry = false,
     read = receive,
   ): Promise<ApiResponse> {
@@ -156,7 +187,7 @@ export class Client {
         // The agent closed the connection before it had read this request, so a retry is safe.
         const isUnread =
           hasCode(error, 'EPIPE') || (sent.reusedSocket && hasCode(error, 'ECONNRESET'))
-        if (isUnread && !isRetry) resolve(this.#request(method, path, body, true, read))
+        if (isUnread && !isRetry) resolve(this.#send(method, path, body, true, read))
         else reject(unreachable(this.#settings, error))
       })
       sent.end(text)

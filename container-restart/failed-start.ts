@@ -77,8 +77,6 @@ function isAbsence(error: string, driver: string): boolean {
 function causeOf(error: string, driver: string): FailedStart['cause'] {
   if (isAbsence(error, driver)) return 'temporary'
   if (/cannot join network .*(non running|is restarting)/i.test(error)) return 'owner'
-  // The releases up to 0.1.0 do not mark this message.
-  if (error.includes('the store is unreachable')) return 'temporary'
   if (!/\bmidonet(:| is) |\b(Network|Ipam)Driver\.\w+: |\bremote: /.test(error)) return 'foreign'
   return error.includes(temporaryMark) ? 'temporary' : 'permanent'
 }

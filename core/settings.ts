@@ -6,6 +6,7 @@
 import { isIP } from 'node:net'
 import { z } from 'zod'
 import { readSmallFile } from '../files/input.ts'
+import { isRemovedSetting } from '../migrations/settings.ts'
 import { parseSocketAddress } from '../packet/socket-address.ts'
 import { damagedLine, decodeText, TextError } from '../text/decode.ts'
 import { parseJson } from '../text/json.ts'
@@ -117,9 +118,6 @@ const schema = z.strictObject({
     .describe(
       'Datapath: `ebpf`, `ovs` (Open vSwitch), `auto` (ovs if it loads) or `keep` (ovs if already in use).',
     ),
-  fastPath: choice(['off', 'on'])
-    .default('off')
-    .describe('No effect. Version 0.2.0 removed the experimental fast path.'),
   underlay: z
     .string()
     .refine(isUnderlay, 'must be an address or a subnet such as 192.0.2.0/24')
@@ -286,7 +284,8 @@ export function readSettings(env: Environment, file = settingsFile): Settings {
 /** Returns a warning for each environment variable that looks like a misspelled setting. */
 export function doubtfulVariables(env: Environment): readonly string[] {
   return Object.keys(env).flatMap((name) => {
-    if (!name.startsWith('MIDONET_') || keyOf(name) !== undefined) return []
+    if (!name.startsWith('MIDONET_') || keyOf(name) !== undefined || isRemovedSetting(name))
+      return []
     const suggestion = closest(name, keys.map(variableOf))
     return suggestion === undefined
       ? []
@@ -336,6 +335,7 @@ function readFile(file: string): Record<string, unknown> {
   const values: Record<string, unknown> = {}
   const seen = new Set<string>()
   for (const [name, value] of Object.entries(object)) {
+    if (isRemovedSetting(name)) continue
     const key = keyOf(name)
     if (key === undefined) {
       const suggestion = closest(name, keys)

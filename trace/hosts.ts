@@ -67,7 +67,7 @@ async function findFailures(
   const paths = await probePaths(lifetime, forwarding, hosts)
   const findFailure = async (host: string) => {
     const path = paths.find((probed) => probed.host === host)
-    // Only a running agent answers the probes of a tunnel, and not that of the first release.
+    // Only a running agent answers the probes of a tunnel.
     if (path === undefined ? store.get('hostAlive', host) : !path.isSilent) return []
     const isHostDown = liveness.isDead(host) || !(await liveness.responds(host))
     if (path === undefined && !isHostDown) return []

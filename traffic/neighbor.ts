@@ -42,7 +42,7 @@ export function nameNeighbor(
   const matching = withName(recent.reader.list('dockerName'), name.toLowerCase()).map(
     ({ id }) => id,
   )
-  // The hosts of an earlier version do not store the project of their replicas.
+  // Nothing shows that a namesake without a project belongs to another one.
   const isForeign = (id: string) =>
     ![undefined, service?.project].includes(selector.labelledServiceOf(id)?.project)
   // A stopped service runs again when the list is enforced.

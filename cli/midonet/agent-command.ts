@@ -49,7 +49,9 @@ export function printJson(value: unknown): void {
 /** Requests the agent's status. A check can take a few seconds. */
 export async function readStatus(client: Client, query: StatusQuery = {}): Promise<Status> {
   const { check = false, local = false } = query
-  return (await client.call('GET', `/status?check=${check}&local=${local}`)) as Status
+  const status = (await client.call('GET', `/status?check=${check}&local=${local}`)) as Status
+  if (status.ready) await client.checkAgent()
+  return status
 }
 
 /** Requests the status without the lists of other hosts, which are long in a large cluster. */

@@ -86,7 +86,7 @@ export async function runChecks(
   await check(
     'stream',
     withAgent(({ managedPlugin }) => {
-      if (managedPlugin === true)
+      if (managedPlugin)
         return { state: 'not tried', detail: 'the managed plugin cannot attach test containers' }
       if (isStoreBroken) return { state: 'not tried', detail: 'this check requires the store' }
       return isHere ? checkConnectivity(client) : remote
@@ -95,11 +95,13 @@ export async function runChecks(
   return [...findings, ...unlisted]
 }
 
-function problemsOf({ problems, problemDetails }: Status): readonly Finding[] {
-  return problems.map((detail, at) => {
-    const code = problemDetails?.[at]?.code
-    return { what: 'status', state: 'problem', detail, ...(code && { code }) }
-  })
+function problemsOf({ problemDetails }: Status): readonly Finding[] {
+  return problemDetails.map(({ code, message }) => ({
+    what: 'status',
+    state: 'problem',
+    detail: message,
+    code,
+  }))
 }
 
 /** Formats the results as a table with a summary line. */
@@ -168,7 +170,7 @@ function checkDns({ dnsForwarder, managedPlugin }: Status): CheckResult {
     case 'on':
       return { state: 'ok', detail: `the forwarder answers at ${dnsProxyAddress}` }
     default: {
-      const also = managedPlugin === true ? 'MIDONET_DNS_FORWARDER=on, and ' : ''
+      const also = managedPlugin ? 'MIDONET_DNS_FORWARDER=on, and ' : ''
       return {
         state: 'not tried',
         detail: `optional: with ${also}${setting} in daemon.json, egress lists need no dns line`,

@@ -13,7 +13,7 @@ const groups: Readonly<Record<string, readonly string[]>> = {
 /** The options that the manual describes once. */
 const sharedFlags = ['--json', '--wide', '--server', '--token-file', '--ca-file']
 
-/** Sorts the commands into their groups. The lists of commands omit the aliases, which earlier releases had. */
+/** Sorts the commands into their groups. The lists of commands omit the aliases. */
 export function arrangeHelp(program: Command): void {
   const order = Object.values(groups).flat()
   for (const command of program.commands) {

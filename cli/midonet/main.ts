@@ -150,8 +150,11 @@ addStoreCommands(program)
 agentCommand('version', program)
   .description('Show the client and agent versions')
   .action(async (options: AgentOptions & { readonly json?: boolean }) => {
-    const running = await withAgent(options, readLocalStatus).then(
-      (status) => status.version,
+    // This command also works with an agent that is too old for the others.
+    const running = await withAgent(options, (client) =>
+      client.call('GET', '/status?local=true'),
+    ).then(
+      (status) => fieldsOf(status).version,
       (error) => {
         // The exit status stays 0, because scripts ask for the client's version.
         const isStopped =

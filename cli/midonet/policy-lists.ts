@@ -7,7 +7,6 @@ import { table } from '../../text/table.ts'
 import { formatList, parseListName } from '../../topology/policy/list.ts'
 import { parseStoredEntries, wordsOfFile, wordsOfLine } from '../../topology/policy/list-file.ts'
 import { errorMessage } from '../../values/error.ts'
-import { CliError } from '../error.ts'
 import { type AgentOptions, agentCommand, printJson, withAgent } from './agent-command.ts'
 import { CommandError } from './error.ts'
 import { asCommand, readListFile } from './list-file.ts'
@@ -125,11 +124,7 @@ function call(
   path: string,
   body?: object,
 ): Promise<unknown> {
-  return withAgent(options, (client) => client.call(method, path, body)).catch((error) => {
-    if (error instanceof CliError && error.message.startsWith('no such resource'))
-      throw new CommandError('the running agent is older and lacks this command; upgrade it')
-    throw error
-  })
+  return withAgent(options, (client) => client.call(method, path, body))
 }
 
 function pathOf(name: string): string {

@@ -17,10 +17,7 @@ export async function resolveName(client: Pick<Client, 'call'>, name: string): P
     return (await client.call('GET', `/resolve?${new URLSearchParams({ name })}`)) as Selected
   } catch (error) {
     if (!(error instanceof CliError) || error.cause !== 'NOT_FOUND') throw error
-    // An agent of an earlier release lacks the route.
-    return error.message.startsWith('no such resource')
-      ? { containers: [] }
-      : { containers: [], unknown: error.message }
+    return { containers: [], unknown: error.message }
   }
 }
 

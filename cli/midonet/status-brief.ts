@@ -6,7 +6,6 @@
 import {
   type EndpointStatus,
   formatEncryption,
-  formatFastPath,
   formatFlowStateVips,
   formatMemory,
   formatSessions,
@@ -53,7 +52,6 @@ export function formatBrief(
     `midonet ${status.version}, up ${duration(status.upS)}, datapath ${datapath.kind}, store ${kept}`,
     ...formatMemory(status),
     ...formatEncryption(status),
-    ...formatFastPath(status),
   ]
   const networkTable = table(
     ['NETWORK', 'SUBNET', 'EGRESS', 'CONTAINERS'],

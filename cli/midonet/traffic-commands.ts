@@ -67,11 +67,6 @@ const exitCodes: Readonly<Record<PathResult, number>> = {
   unknown: 3,
 }
 
-function exitCodeOf({ result }: TextResponse & Partial<Pick<PathView, 'result'>>): number {
-  if (result !== undefined) return exitCodes[result]
-  throw new CommandError('the agent is too old for --exit-code; restart it to finish the upgrade')
-}
-
 /** Adds the commands to `program`. */
 export function addTrafficCommands(program: Command): void {
   agentCommand('trace', program)
@@ -109,7 +104,8 @@ export function addTrafficCommands(program: Command): void {
           from !== undefined && options.verbose !== true && compactWidth() !== undefined
         printText(isBrief ? verdictOf(response.text) : response.text, { wide: true })
       }
-      if (options.exitCode === true) process.exitCode = exitCodeOf(response)
+      if (options.exitCode === true)
+        process.exitCode = exitCodes[(response as TextResponse & PathView).result]
     })
 
   addFlowsCommand(program)

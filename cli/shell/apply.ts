@@ -23,8 +23,6 @@ const limits = {
   /** The number of neighbors that each rule is compared with, which keeps the work linear. */
   comparedRules: 100,
   warnings: 20,
-  /** The size of a transaction for the agents before 0.1.0, which do not announce their limit. */
-  releasedOperations: 1000,
 } as const
 
 /** The options of the command. */
@@ -44,21 +42,16 @@ export async function applyFile(
 ): Promise<readonly string[]> {
   const client = new PlannedClient(settings)
   try {
-    const { file, dryRun, report } = options
+    const { file, report } = options
     const lines = await readLines(file)
-    const { operationsMax } = (await client.call('GET', '/v1')) as { operationsMax?: number }
-    const limit = operationsMax ?? limits.releasedOperations
+    const { operationsMax: limit } = (await client.call('GET', '/v1')) as { operationsMax: number }
     const newRules = await newRulesIn(client, lines)
     if (newRules > limit) throw tooManyChanges(file, `at least ${newRules}`, limit)
     const wanted = new DesiredState(client)
     const warnings = await plan(client, wanted, file, lines)
     const changes = await client.changes()
     if (changes.length > limit) throw tooManyChanges(file, `${changes.length}`, limit)
-    if (dryRun && operationsMax === undefined)
-      warnings.push(
-        'warning: this agent is too old to validate a dry run; the real run may still fail',
-      )
-    else if (changes.length > 0) await submit(client, changes.map(operationOf), options)
+    if (changes.length > 0) await submit(client, changes.map(operationOf), options)
     warnings.push(...(await ruleWarnings(client, wanted.chains, file)))
     for (const warning of warnings.slice(0, limits.warnings)) report?.(warning)
     if (warnings.length > limits.warnings) report?.('further warnings are omitted')

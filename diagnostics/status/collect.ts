@@ -17,7 +17,6 @@ import { withoutScope } from '../../topology/published.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { describeVips } from './balancers.ts'
-import { describeFastPath } from './fast-path.ts'
 import { describeNamesakes } from './namesakes.ts'
 import { describeRoutingMesh } from './routing-mesh.ts'
 import type { EndpointStatus, NetworkStatus, Status, StatusSections } from './status.ts'
@@ -58,7 +57,6 @@ export function startingStatus(settings: Settings): Status {
     endpoints: [],
     vips: [],
     uplinks: [],
-    fastPath: describeFastPath(settings),
     sessions: [],
     vteps: [],
     encryption: undefined,

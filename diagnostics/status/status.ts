@@ -14,7 +14,6 @@ import { table } from '../../text/table.ts'
 import { withPort } from '../../topology/cidr.ts'
 import type { EgressMode } from '../../topology/schema/docker.ts'
 import type { VtepStatus } from '../../vtep/controllers.ts'
-import type { FastPathStatus } from './fast-path.ts'
 
 /** A network's entry in the status. */
 export interface NetworkStatus {
@@ -27,8 +26,8 @@ export interface NetworkStatus {
   readonly router: string | undefined
   readonly internal: boolean
   readonly gateway: 'virtual' | 'docker'
-  /** The egress mode of each subnet that leaves through an uplink of this host. Earlier agents omit it. */
-  readonly egress?: readonly { readonly subnet: string; readonly mode: EgressMode }[]
+  /** The egress mode of each subnet that leaves through an uplink of this host. */
+  readonly egress: readonly { readonly subnet: string; readonly mode: EgressMode }[]
   readonly mtu: number
   readonly endpoints: number
   /** The id of the host that owns the network, or undefined for a cluster-wide network. */
@@ -79,16 +78,16 @@ export interface Status {
   readonly version: string
   readonly host: { readonly id: string; readonly name: string }
   readonly pid: number
-  /** Whether the agent runs as Docker's managed plugin. Earlier agents omit this field. */
-  readonly managedPlugin?: boolean
+  /** Whether the agent runs as Docker's managed plugin. */
+  readonly managedPlugin: boolean
   readonly upS: number
   readonly versions: { readonly node: string; readonly kernel: string }
   /** Whether the agent can serve Docker's requests. */
   readonly ready: boolean
   /** The messages of `problemDetails`. */
   readonly problems: readonly string[]
-  /** Each problem with its stable code. Agents of earlier versions omit this field. */
-  readonly problemDetails?: readonly ProblemDetail[]
+  /** Each problem with its stable code. */
+  readonly problemDetails: readonly ProblemDetail[]
   /** Remarks about states that may be intended, and are therefore not problems. Absent if there are none. */
   readonly notes?: readonly string[]
   readonly datapath: DatapathStatus
@@ -99,19 +98,16 @@ export interface Status {
   }
   readonly networks: readonly NetworkStatus[]
   readonly endpoints: readonly EndpointStatus[]
-  /** Agents of earlier versions omit this field. */
-  readonly vips?: readonly VipStatus[]
+  readonly vips: readonly VipStatus[]
   readonly uplinks: readonly {
     readonly router: string
     readonly interface: string
     readonly address: string
   }[]
-  /** Present if the setting `fastPath` is on. */
-  readonly fastPath?: FastPathStatus | undefined
   /** The BGP sessions of this host. */
   readonly sessions: readonly SessionStatus[]
-  /** Hardware switches. Agents of earlier versions omit this field. */
-  readonly vteps?: readonly VtepStatus[]
+  /** Hardware switches. */
+  readonly vteps: readonly VtepStatus[]
   /** Present unless the setting `encrypt` is off. */
   readonly encryption?: EncryptionStatus | undefined
   /** Present on a member of a cluster that MidoNet manages. */
@@ -119,11 +115,11 @@ export interface Status {
   /** Present while the DNS forwarder runs. */
   readonly dnsForwarder?: DnsForwarderStatus | undefined
   readonly forwarding: ForwardingStatus | undefined
-  /** The agent's resident memory, and the kernel's memory for the eBPF maps. Earlier agents omit this field. */
+  /** The agent's resident memory, and the kernel's memory for the eBPF maps. Absent while the agent starts. */
   readonly memory?: { readonly agentBytes: number; readonly mapBytes: number | undefined }
   readonly repairs: readonly Repair[]
-  /** Completed periodic checks since the agent started. Agents of earlier versions omit it. */
-  readonly passes?: { readonly reconciler: number; readonly gateway: number }
+  /** Completed periodic checks since the agent started. */
+  readonly passes: { readonly reconciler: number; readonly gateway: number }
 }
 
 /** The keys that features contribute to the status. Keys that are not listed here are passed through. */
@@ -174,7 +170,6 @@ export function formatStatus(status: Status): string {
     ...formatSessions(status.sessions),
     ...formatVteps(status.vteps),
     ...formatPeers(status),
-    ...formatFastPath(status),
     ...(forwarder?.tunnels ?? []).map(
       ({ interface: name, problem }) => `tunnel ${name}: ${problem ?? 'up'}`,
     ),
@@ -197,7 +192,7 @@ export function formatStatus(status: Status): string {
   ])
 }
 
-/** Formats the use of memory as one line, or as no line for an earlier agent. */
+/** Formats the use of memory as one line, or as no line while the agent starts. */
 export function formatMemory({ memory }: Status): readonly string[] {
   if (memory === undefined) return []
   const inMb = (bytes: number) => `${Math.round(bytes / 1e6)} MB`
@@ -232,17 +227,8 @@ export function networkRows(networks: readonly NetworkStatus[]): readonly (reado
 
 function egressText({ internal, gateway, egress }: NetworkStatus): string {
   if (internal) return 'none'
-  if (gateway === 'docker' || egress === undefined) return gateway
+  if (gateway === 'docker') return gateway
   return [...new Set(egress.map(({ mode }) => mode))].join(', ') || 'none'
-}
-
-/** Formats the state of the fast path as one line, or as no line if the fast path is off. */
-export function formatFastPath({ fastPath }: Status): readonly string[] {
-  if (fastPath === undefined) return []
-  // The agent may still be of version 0.1.0, which has a fast path.
-  const { devices, obstacle } = fastPath
-  if (obstacle === undefined) return [`fast path active on ${devices.join(', ')}`]
-  return [`fast path not in use: ${obstacle}`]
 }
 
 /** Formats the encryption as one line and its warnings, or as no line if it is off. */
@@ -281,7 +267,7 @@ function formatPeers(status: Status): readonly string[] {
 }
 
 /** Formats the VIPs of load balancers as a table after an empty line. Returns no lines if there are none. */
-export function formatVips(vips: readonly VipStatus[] = []): readonly string[] {
+export function formatVips(vips: readonly VipStatus[]): readonly string[] {
   if (vips.length === 0) return []
   const rows = vips.map((vip) => [
     vip.loadBalancer,
@@ -294,7 +280,7 @@ export function formatVips(vips: readonly VipStatus[] = []): readonly string[] {
 }
 
 /** Returns a line for each load balancer that does not run in the kernel. */
-export function formatFlowStateVips(vips: readonly VipStatus[] = []): readonly string[] {
+export function formatFlowStateVips(vips: readonly VipStatus[]): readonly string[] {
   const notes = vips.flatMap(({ loadBalancer, flowState }) =>
     flowState ? `The VIPs of ${loadBalancer} need the agents: ${flowStateText(flowState)}.` : [],
   )
@@ -343,7 +329,7 @@ function formatConnections({ forwarding, endpoints }: Status): readonly string[]
 }
 
 /** Formats the hardware switches as a table after an empty line. Returns no lines if there are no switches. */
-export function formatVteps(vteps: readonly VtepStatus[] = []): readonly string[] {
+export function formatVteps(vteps: readonly VtepStatus[]): readonly string[] {
   if (vteps.length === 0) return []
   const rows = vteps.map((vtep) => [
     vtep.name,

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
 import { loadHostId } from '../../core/host/host-id.ts'
-import { describeSettings, readSettings } from '../../core/settings.ts'
+import { describeSettings, doubtfulVariables, readSettings } from '../../core/settings.ts'
 
 const nowhere = '/nonexistent/midonet.json'
 
@@ -51,6 +51,14 @@ test('a file that is not a JSON object is rejected', (t) => {
   t.throws(() => readSettings({}, file), { message: /is not a JSON object/ })
   writeFileSync(file, '{"unknown": 1}')
   t.throws(() => readSettings({}, file), { code: 'INVALID_SETTING' })
+})
+
+test('the removed setting of the fast path is ignored in the file and in the environment', (t) => {
+  const file = join(folder(t), 'midonet.json')
+  writeFileSync(file, '{ "fastPath": "on", "MIDONET_FAST_PATH": "off" }')
+  const env = { MIDONET_FAST_PATH: 'on' }
+  t.deepEqual(readSettings(env, file), readSettings({}, '/nonexistent'))
+  t.deepEqual(doubtfulVariables(env), [])
 })
 
 test('every setting has a variable, a description and a default', (t) => {

@@ -16,6 +16,7 @@ const network = (name: string): Status['networks'][number] => ({
   router: 'r',
   internal: false,
   gateway: 'virtual',
+  egress: [{ subnet: '10.1.0.0/24', mode: 'routed' }],
   mtu: 1500,
   endpoints: 0,
   host: undefined,
@@ -37,6 +38,11 @@ const endpoint = (n: number, more: Partial<EndpointStatus> = {}): EndpointStatus
 
 const status: Status = {
   version: '0.1.0',
+  managedPlugin: false,
+  problemDetails: [],
+  vips: [],
+  vteps: [],
+  passes: { reconciler: 0, gateway: 0 },
   host: { id: 'h', name: 'm1' },
   pid: 7,
   upS: 4000,

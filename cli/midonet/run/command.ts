@@ -1,5 +1,6 @@
 /** The command `midonet run`, which runs a container on a network of its own that denies what is not allowed. */
 import { Command } from 'commander'
+import { withAgent } from '../agent-command.ts'
 import { CommandError } from '../error.ts'
 import { readInvocation } from './invocation.ts'
 import { Job } from './job.ts'
@@ -78,6 +79,7 @@ async function run(words: readonly string[], options: RunOptions): Promise<numbe
     )
   const job = new Job()
   const invocation = await readInvocation(job.id, words, options)
+  await withAgent({}, (client) => client.checkAgent())
   const { name, allowed: entries, ports, services } = invocation
   try {
     // The rest of the command loads while the agent creates the network.

@@ -35,7 +35,7 @@ export async function runContainer(
   invocation: Invocation,
 ): Promise<number> {
   const { options, name, own, services, socket, expected } = invocation
-  const { entries = [], warnings = [] } = started
+  const { entries, warnings } = started
   let outputs: Outputs
   try {
     await checkHost(invocation, started)
@@ -109,19 +109,15 @@ function wordsOf(
     // The empty label replaces that of an image.
     ...['--label', `${jobLabel}=${id}`, '--label', `${jobServiceLabel}=${service}`],
     // The list may get an entry for the host later.
-    ...(namesHost || gateway === undefined ? [] : ['--add-host', `${hostAlias}:${gateway}`]),
+    ...(namesHost ? [] : ['--add-host', `${hostAlias}:${gateway}`]),
     ...given.words,
   ]
 }
 
 async function checkHost(
-  { own, services, socket, allowed, ports }: Invocation,
+  { own, services, socket }: Invocation,
   started: StartedJob,
 ): Promise<void> {
-  if (started.gateway === undefined && services.length + allowed.length + ports.length > 0)
-    throw new CommandError(
-      'the running agent is too old for --allow-file, --service and -p; upgrade and restart it',
-    )
   const options = [own, ...services].flatMap((container) => container.options)
   // The agent may have been set to another engine than the default one.
   const isSame =

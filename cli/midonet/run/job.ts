@@ -61,8 +61,6 @@ export class Job {
       throw this.#explain(error)
     })
     if (status === 200) return value
-    if (status === 404)
-      throw new CommandError('the running agent is too old for midonet run; upgrade and restart it')
     throw new CommandError(String(fieldsOf(value).message))
   }
 
