@@ -132,10 +132,7 @@ async function startSecondPhase(
   const cluster = new Cluster(scope, { settings: given, timers, links, client, hostId, restart })
   const settings = await cluster.start(deletionGuard)
   const store = await cluster.openStore(settings, deletionGuard)
-  await migrateStateDirectory({
-    stateDir: given.stateDir,
-    holdEndpoints: (ids) => holdEndpoints(store, ids),
-  })
+  await migrateStateDirectory(given.stateDir, (ids) => holdEndpoints(store, ids))
   const underlay = settings.encrypt === 'on' ? undefined : settings.underlay
   await followHost(scope, { store, hostId, links, underlay, nat: cluster.member?.membership })
   const liveness = new Liveness(scope, store, hostId, platform.probeKernel)

@@ -8,24 +8,20 @@ import { errorMessage } from '../values/error.ts'
 import { migrateContainerRecords } from './container-records.ts'
 import { migrateObservations } from './observations.ts'
 
-/** The dependencies of the migration. */
-export interface StateDirectoryDependencies {
-  readonly stateDir: string
-  /** Closes endpoints until the driver has decided about them again. It must ignore unknown ids. */
-  readonly holdEndpoints: (ids: readonly string[]) => Promise<unknown>
-}
-
 /** Old data that cannot be converted. An agent that started without it could leave a container unfiltered. */
 export class StateMigrationError extends Error {
   override readonly name = 'StateMigrationError'
   readonly code = 'MIGRATION_FAILED'
 }
 
-/** Converts the files of earlier versions. Call it before anything reads them. @throws StateMigrationError */
-export async function migrateStateDirectory({
-  stateDir,
-  holdEndpoints,
-}: StateDirectoryDependencies): Promise<void> {
+/**
+ * Converts the files of earlier versions. Call it before anything reads them. `holdEndpoints` closes endpoints until
+ * the driver has decided about them again, and ignores unknown ids. @throws StateMigrationError
+ */
+export async function migrateStateDirectory(
+  stateDir: string,
+  holdEndpoints: (ids: readonly string[]) => Promise<unknown>,
+): Promise<void> {
   try {
     await migrateContainerRecords(stateDir, holdEndpoints)
     migrateObservations(stateDir)

@@ -143,8 +143,8 @@ function detachPrograms(): void {
 }
 
 /**
- * Removes the tc filters with which version 0.1.0 forwarded connections past the host's firewall. The later versions up to
- * 0.3.0 have left them attached, so they can exist beside current state.
+ * Removes the tc filters with which version 0.1.0 forwarded connections past the host's firewall. The later versions
+ * up to 0.3.0 have left them attached, so they can exist beside current state.
  */
 function removeBypass(): void {
   withLinks((links) => {

@@ -71,8 +71,8 @@ test('a healthy host gets a one-line summary, followed by its networks and conta
     `m1: no problems
 midonet 0.1.0, up 66 min, datapath ebpf, store leveldb
 
-NETWORK  SUBNET       EGRESS   CONTAINERS
-red      10.1.0.0/24  virtual  2
+NETWORK  SUBNET       EGRESS  CONTAINERS
+red      10.1.0.0/24  routed  2
 
 CONTAINER  NETWORK  ADDRESS   PUBLISHED
 web2       red      10.1.0.2  8080->80/tcp

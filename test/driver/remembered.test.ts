@@ -90,7 +90,7 @@ test('a container without a list stays closed on a network that requires one', a
 })
 
 const migrate = ({ root, store }: ContainerWorld) =>
-  migrateStateDirectory({ stateDir: root, holdEndpoints: (ids) => holdEndpoints(store, ids) })
+  migrateStateDirectory(root, (ids) => holdEndpoints(store, ids))
 
 test('the driver uses the migrated files of version 0.2.0', async (t) => {
   const line = (value: object) => `${JSON.stringify(value)}\n`

@@ -31,7 +31,7 @@ function stateOf(t: ExecutionContext, release: Release): string {
 }
 
 const migrate = (stateDir: string, holdEndpoints = async (_: readonly string[]) => {}) =>
-  migrateStateDirectory({ stateDir, holdEndpoints })
+  migrateStateDirectory(stateDir, holdEndpoints)
 
 function filesOf(stateDir: string): Record<string, string> {
   const names = readdirSync(stateDir, { recursive: true, encoding: 'utf8' })
