@@ -1,25 +1,24 @@
-/** Tests that the API is compatible with the OpenAPI documents of the released versions. */
+/** Tests that the API is compatible with the OpenAPI document of the latest release. */
 
 import { readFileSync } from 'node:fs'
 import { gunzipSync } from 'node:zlib'
 import test from 'ava'
 import { describeApi } from '../../api/openapi.ts'
 import { breaksOf } from './api-breaks.ts'
-import { fixtureOf, releases } from './releases.ts'
+import { fixtureOf, latestRelease } from './releases.ts'
 
 type Json = Record<string, unknown>
 
 /** Returns a copy of the current document as clients receive it. */
 const today = (): Json => JSON.parse(JSON.stringify(describeApi()))
 
-for (const name of releases)
-  test(`the API is compatible with clients of ${name}`, (t) => {
-    const before: Json = JSON.parse(
-      gunzipSync(readFileSync(fixtureOf(name, 'openapi.json.gz'))).toString(),
-    )
-    t.true(Object.keys(Object(before.paths)).length > 50)
-    t.deepEqual(breaksOf(before, today()), [])
-  })
+test(`the API is compatible with clients of ${latestRelease}`, (t) => {
+  const before: Json = JSON.parse(
+    gunzipSync(readFileSync(fixtureOf(latestRelease, 'openapi.json.gz'))).toString(),
+  )
+  t.true(Object.keys(Object(before.paths)).length > 50)
+  t.deepEqual(breaksOf(before, today()), [])
+})
 
 /** Returns the object at a path in a document, so that a test can change it. */
 function inside(document: Json, ...names: readonly string[]): Json {

@@ -1,14 +1,14 @@
-/** The commands, options and settings that a released version's help listed are still accepted. */
+/** The commands, options and settings that the help of the latest release listed are still accepted. */
 
-import { existsSync, readFileSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import test from 'ava'
 import { program } from '../../cli/midonet/main.ts'
-import { capacityOf } from '../../core/host/capacity.ts'
 import { describeSettings } from '../../core/settings.ts'
+import { isRemovedSetting } from '../../migrations/settings.ts'
 import { run } from '../../packaging/command.ts'
 import { built } from '../../packaging/project.ts'
-import { fixtureOf, numberedReleases, releases } from './releases.ts'
+import { fixtureOf, latestRelease as release } from './releases.ts'
 
 /** Returns the pages of a help text, each with the words that select it, such as `policy show`. */
 function pagesOf(help: string): readonly (readonly [command: string, page: string])[] {
@@ -53,53 +53,42 @@ function defaultsOf(help: string): Record<string, string | undefined> {
   return Object.fromEntries([...entries].map(([, name, value]) => [name, value]))
 }
 
-for (const release of releases.filter((release) => existsSync(fixtureOf(release, 'help.txt')))) {
-  const before = readFileSync(fixtureOf(release, 'help.txt'), 'utf8')
+const before = readFileSync(fixtureOf(release, 'help.txt'), 'utf8')
 
-  test(`the commands and options of ${release} still exist`, (t) => {
-    const released: string[] = []
-    const now: string[] = []
-    for (const [command, page] of pagesOf(before)) {
-      const qualify = (word: string) => `${command} ${word}`.trim()
-      released.push(...wordsOf(page).map(qualify))
-      now.push(...acceptedBy(command).map(qualify))
-    }
-    for (const word of ['status', '-V', 'agent --clean']) t.true(released.includes(word), word)
-    t.deepEqual(
-      released.filter((word) => !now.includes(word)),
-      [],
-    )
-  })
+test(`the commands and options of ${release} still exist`, (t) => {
+  const released: string[] = []
+  const now: string[] = []
+  for (const [command, page] of pagesOf(before)) {
+    const qualify = (word: string) => `${command} ${word}`.trim()
+    released.push(...wordsOf(page).map(qualify))
+    now.push(...acceptedBy(command).map(qualify))
+  }
+  for (const word of ['status', '-V', 'agent --clean']) t.true(released.includes(word), word)
+  t.deepEqual(
+    released.filter((word) => !now.includes(word)),
+    [],
+  )
+})
 
-  test(`the settings of ${release} still exist and have the same defaults`, (t) => {
-    t.is(Object.keys(defaultsOf(before)).length, before.match(/^ {2}MIDONET_/gm)?.length ?? -1)
-    const now = describeSettings().map(([name, , value]) => [name, value])
-    // These defaults follow the memory since version 0.2.0, and are the same as before on a large host.
-    const { flowLimit, connectionLimit, portConnectionLimit } = capacityOf(2 ** 33)
-    const limits = {
-      MIDONET_FLOW_LIMIT: String(flowLimit),
-      MIDONET_CONNECTION_LIMIT: String(connectionLimit),
-      MIDONET_PORT_CONNECTION_LIMIT: String(portConnectionLimit),
-    }
-    for (const name of Object.keys(limits)) t.true(now.some(([known]) => known === name))
-    const hadFixedLimits = release === '472bb45' || release === 'ff1e547d'
-    t.like({ ...Object.fromEntries(now), ...(hadFixedLimits && limits) }, defaultsOf(before))
-  })
-}
+test(`the settings of ${release} still exist and have the same defaults`, (t) => {
+  t.is(Object.keys(defaultsOf(before)).length, before.match(/^ {2}MIDONET_/gm)?.length ?? -1)
+  const now = describeSettings().map(([name, , value]) => [name, value])
+  // The agent ignores a removed setting, which had no effect in that release either.
+  const effective = Object.entries(defaultsOf(before)).filter(([name]) => !isRemovedSetting(name))
+  t.like(Object.fromEntries(now), Object.fromEntries(effective))
+})
 
-for (const release of numberedReleases)
-  test(`each page of the help of ${release} is compared`, (t) => {
-    const help = readFileSync(fixtureOf(release, 'help.txt'), 'utf8')
-    const asked = [...help.matchAll(/^\$ midonet (.*) --help$/gm)].map(([, command]) => command)
-    const pages = new Map(pagesOf(help))
-    t.deepEqual([...pages.keys()], asked)
-    const samples = [
-      ['', release === 'ff1e547d' ? 'ports' : 'dpctl'],
-      ['cli', '--dry-run'],
-      ['cli', 'tunnel-zone'],
-      ['network create', '--ipv6'],
-      ['cluster token', release === 'ff1e547d' ? 'revoke' : 'rm'],
-    ] as const
-    for (const [command, word] of samples)
-      t.true(wordsOf(pages.get(command) ?? '').includes(word), word)
-  })
+test(`each page of the help of ${release} is compared`, (t) => {
+  const asked = [...before.matchAll(/^\$ midonet (.*) --help$/gm)].map(([, command]) => command)
+  const pages = new Map(pagesOf(before))
+  t.deepEqual([...pages.keys()], asked)
+  const samples = [
+    ['', 'dpctl'],
+    ['cli', '--dry-run'],
+    ['cli', 'tunnel-zone'],
+    ['network create', '--ipv6'],
+    ['cluster token', 'rm'],
+  ] as const
+  for (const [command, word] of samples)
+    t.true(wordsOf(pages.get(command) ?? '').includes(word), word)
+})

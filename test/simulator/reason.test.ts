@@ -1,4 +1,4 @@
-/** Compatibility of the drop counters: programs depend on the keys that release 472bb45 used. */
+/** Compatibility of the drop counters: programs depend on their keys. */
 import { readFileSync } from 'node:fs'
 import test from 'ava'
 import { Drops } from '../../forwarder/observe/drops.ts'

@@ -139,7 +139,7 @@ test('a known path gets the new name of a container', async (t) => {
   )
 })
 
-test('a file without cause codes, as release 472bb45 wrote it, is loaded', async (t) => {
+test('a line without the optional fields is loaded', async (t) => {
   const stateDir = folder()
   const time = new Date().toISOString()
   const flow = {

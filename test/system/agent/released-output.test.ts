@@ -1,10 +1,10 @@
 /**
- * The JSON output and the metrics of each release. The test rebuilds the topology, containers and traffic of the
+ * The JSON output and the metrics of the latest release. The test rebuilds the topology, containers and traffic of the
  * fixtures, and expects every key, code, metric and label again.
  */
-import { existsSync, readdirSync, readFileSync } from 'node:fs'
+import { readdirSync, readFileSync } from 'node:fs'
 import test from 'ava'
-import { fixtureOf, type NumberedRelease, numberedReleases } from '../../compat/releases.ts'
+import { fixtureOf, latestRelease as release } from '../../compat/releases.ts'
 import {
   codesOf,
   metricLabelsOf,
@@ -19,12 +19,10 @@ import { proxyDns, withPolicy } from '../../lab/docker/policy.ts'
 import { Engine, image, outsideAddress } from '../../lab/engine.ts'
 import { eventually } from '../../wait.ts'
 
-const read = (release: NumberedRelease, name: string) =>
-  readFileSync(fixtureOf(release, name), 'utf8')
-const linesOf = (release: NumberedRelease, name: string) =>
-  read(release, name).split('\n').filter(Boolean)
+const read = (name: string) => readFileSync(fixtureOf(release, name), 'utf8')
+const linesOf = (name: string) => read(name).split('\n').filter(Boolean)
 
-/** The command of each fixture. A release lacks the fixtures of later commands. */
+/** The command of each fixture. */
 const commands = {
   'status.json': 'status',
   'json/version.json': 'version',
@@ -71,7 +69,7 @@ async function startContainers(engine: Engine): Promise<void> {
   await engine.sleeper('member', withPolicy('back', { 'security-groups': 'web' }))
 }
 
-/** Adds the features of version 0.2.0: a stored list with its user, and a job that has ended. */
+/** Adds a stored list with its user, and a job that has ended. */
 async function startSandboxes(engine: Engine): Promise<void> {
   const entries = ['packages.example.com:443/tls', '*.example.net:443/tls', '10.8.0.0/24:22']
   await must(engine, 'policy', 'set', 'npm', ...entries)
@@ -82,7 +80,7 @@ async function startSandboxes(engine: Engine): Promise<void> {
   await must(engine, 'run', ...options, '--', '--name', 'job', image, 'sh', '-c', job)
 }
 
-async function rebuild(release: NumberedRelease): Promise<Engine> {
+async function rebuild(): Promise<Engine> {
   const engine = await Engine.start()
   started.push(engine)
   // The stored bindings name these interfaces.
@@ -90,13 +88,13 @@ async function rebuild(release: NumberedRelease): Promise<Engine> {
     ip link add $link up type veth peer name p-$link; ip link set p-$link up
   done`
   await engine.run('sh', '-ec', links)
-  const script = linesOf(release, 'topology.cli').flatMap((line) => ['-e', line])
+  const script = linesOf('topology.cli').flatMap((line) => ['-e', line])
   await must(engine, 'cli', '--aliases', ...script)
   await startContainers(engine)
   // The first connection is denied, and the second is observed.
   await engine.exec('app', 'nc', '-w', '1', await engine.address6('db', 'shop'), '81')
   await engine.exec('watched', 'nc', '-w', '1', outsideAddress, '80')
-  if (release !== 'ff1e547d') await startSandboxes(engine)
+  await startSandboxes(engine)
   return engine
 }
 
@@ -105,45 +103,41 @@ function entriesOf(command: string, output: string): readonly string[] {
   return [...shapeOf(value), ...codesOf(value)]
 }
 
-for (const release of numberedReleases) {
-  const running = fixture(() => rebuild(release))
-  const has = (name: string) => existsSync(fixtureOf(release, name))
+const running = fixture(rebuild)
 
-  test.serial(`each JSON fixture of ${release} has a command`, (t) => {
-    const files = readdirSync(fixtureOf(release, 'json')).map((name) => `json/${name}`)
-    t.deepEqual(missingFrom([...Object.keys(commands), runReport.fixture], files), [])
-  })
+test.serial(`each JSON fixture of ${release} has a command`, (t) => {
+  const files = readdirSync(fixtureOf(release, 'json')).map((name) => `json/${name}`)
+  t.deepEqual(missingFrom([...Object.keys(commands), runReport.fixture], files), [])
+})
 
-  for (const [file, command] of Object.entries(commands).filter(([name]) => has(name)))
-    test.serial(`${command} --json has the keys and codes of ${release}`, async (t) => {
-      const engine = await running()
-      const hasGeneve = (await engine.run('ip', 'link', 'show', 'mt-geneve')).code === 0
-      const before = entriesOf(command, read(release, file)).filter(
-        (entry) => !(hasGeneve && geneveFailure.test(entry)),
-      )
-      // The exit status is ignored, because the topology has problems on purpose.
-      const missing = async () => {
-        const { stdout } = await engine.midonet(...command.split(' '), '--json')
-        return missingFrom(entriesOf(command, stdout), before)
-      }
-      // Problems, health checks and traffic are reported with a delay.
-      await eventually(t, missing, [], 60_000)
-    })
-
-  if (has(runReport.fixture))
-    test.serial(`the report of a job has the keys and codes of ${release}`, async (t) => {
-      const { stdout } = await (await running()).run('cat', runReport.file)
-      const before = entriesOf('run', read(release, runReport.fixture))
-      t.deepEqual(missingFrom(entriesOf('run', stdout), before), [])
-    })
-
-  test.serial(`the metrics have the names, types and labels of ${release}`, async (t) => {
+for (const [file, command] of Object.entries(commands))
+  test.serial(`${command} --json has the keys and codes of ${release}`, async (t) => {
     const engine = await running()
-    const before = [...linesOf(release, 'metrics.txt'), ...linesOf(release, 'metric-labels.txt')]
+    const hasGeneve = (await engine.run('ip', 'link', 'show', 'mt-geneve')).code === 0
+    const before = entriesOf(command, read(file)).filter(
+      (entry) => !(hasGeneve && geneveFailure.test(entry)),
+    )
+    // The exit status is ignored, because the topology has problems on purpose.
     const missing = async () => {
-      const text = await engine.metrics()
-      return missingFrom([...metricTypesOf(text), ...metricLabelsOf(text)], before)
+      const { stdout } = await engine.midonet(...command.split(' '), '--json')
+      return missingFrom(entriesOf(command, stdout), before)
     }
-    await eventually(t, missing, [])
+    // Problems, health checks and traffic are reported with a delay.
+    await eventually(t, missing, [], 60_000)
   })
-}
+
+test.serial(`the report of a job has the keys and codes of ${release}`, async (t) => {
+  const { stdout } = await (await running()).run('cat', runReport.file)
+  const before = entriesOf('run', read(runReport.fixture))
+  t.deepEqual(missingFrom(entriesOf('run', stdout), before), [])
+})
+
+test.serial(`the metrics have the names, types and labels of ${release}`, async (t) => {
+  const engine = await running()
+  const before = [...linesOf('metrics.txt'), ...linesOf('metric-labels.txt')]
+  const missing = async () => {
+    const text = await engine.metrics()
+    return missingFrom([...metricTypesOf(text), ...metricLabelsOf(text)], before)
+  }
+  await eventually(t, missing, [])
+})

@@ -8,18 +8,23 @@ import test, { type ExecutionContext } from 'ava'
 import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
 import { openMemoryStore } from '../../../topology/store/memory.ts'
 import { exportText, importText } from '../../../topology/store/transfer.ts'
-import { fixtureOf, type NumberedRelease } from '../../compat/releases.ts'
-import { missingFrom, parseLines, shapeOf } from '../../compat/shape.ts'
+import { contains } from '../../../values/lookup.ts'
+import {
+  fixtureOf,
+  latestRelease,
+  numberedReleases,
+  type Release,
+  releases,
+} from '../../compat/releases.ts'
+import { parseLines } from '../../compat/shape.ts'
 import { must } from '../../lab/cluster/commands.ts'
 import { Engine } from '../../lab/engine.ts'
 import { EtcdCluster } from '../../lab/etcd/etcd-cluster.ts'
 import { WallClock } from '../../lab/wall-clock.ts'
-import { eventually } from '../../wait.ts'
 
 const release = '472bb45'
 const read = (name: string) => readFileSync(fixtureOf(release, name))
-const readJson = (from: NumberedRelease, name: string) =>
-  JSON.parse(readFileSync(fixtureOf(from, name), 'utf8'))
+const readJson = (name: string) => JSON.parse(readFileSync(fixtureOf(latestRelease, name), 'utf8'))
 
 test.serial(`the etcd snapshot of ${release} opens whole and accepts changes`, async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-snapshot-'))
@@ -38,72 +43,50 @@ test.serial(`the etcd snapshot of ${release} opens whole and accepts changes`, a
   t.true(etcd.objects().has('bridge/new'))
 })
 
-test.serial(
-  `on the state of ${release}, status --json has every key of that release`,
-  async (t) => {
-    const before = JSON.parse(read('status.json').toString())
-    // The interfaces that the stored bindings name.
-    const ports: { interface: string }[] = before.endpoints
-    const links = [...ports.map((port) => port.interface), 'gns3in', 'gns3out']
-    const script = `tar -xzf "$0" -C /var/lib/midonet
-for link; do ip link add "$link" up type veth peer name "p-$link"; ip link set "p-$link" up; done`
-    const engine = await Engine.start([], {}, async (machine) => {
-      const state = fixtureOf(release, 'state.tar.gz')
-      t.like(await machine.run('sh', '-ec', script, state, ...links), { code: 0 })
-    })
-    t.teardown(() => engine.close())
-    // Names come from Docker, and this engine knows none of the stored networks.
-    await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.90.0.0/24', 'new')
-    await engine.sleeper('box', 'new')
-    const status = async () => JSON.parse((await engine.midonet('status', '--json')).stdout)
-    const missing = async () => missingFrom(shapeOf(await status()), shapeOf(before))
-    await eventually(t, missing, [])
-    const now = await engine.status()
-    t.is(now.host.id, before.host.id)
-    for (const { name: _, ...stored } of before.networks)
-      t.like(
-        now.networks.find(({ id }) => id === stored.id),
-        stored,
-      )
-  },
-)
+/** The numbers of stored events and connections. The pre-release snapshots have no histories. */
+const counts: Readonly<Record<Release, { readonly events: number; readonly flows: number }>> = {
+  '544a776': { events: 0, flows: 0 },
+  '472bb45': { events: 0, flows: 0 },
+  ff1e547d: { events: 84, flows: 3 },
+  '5b55d543': { events: 82, flows: 5 },
+  '54dc4cf5': { events: 88, flows: 5 },
+}
 
-/** Starts an agent on the state of a release, and checks its networks, histories and observation. */
-async function assertSurvives(
-  t: ExecutionContext,
-  from: NumberedRelease,
-  counts: { readonly events: number; readonly flows: number },
-): Promise<Engine> {
+/** The kinds that only users change. The agent adapts many others to the host on which it starts. */
+const userKinds = ['network', 'endpoint', 'loadBalancer', 'vip', 'mirror', 'policyList'] as const
+
+/** Starts an agent on the state of a release, and checks its topology and its histories. */
+async function assertSurvives(t: ExecutionContext, from: Release): Promise<Engine> {
   const engine = await Engine.open()
   t.teardown(() => engine.close())
   const archive = fixtureOf(from, 'state.tar.gz')
   t.like(await engine.run('tar', '-xzf', archive, '-C', '/var/lib/midonet'), { code: 0 })
-  const linesOf = async (name: string) =>
-    parseLines((await engine.run('cat', `/var/lib/midonet/${name}`)).stdout)
-  const events = await linesOf('events')
-  const flows = [...(await linesOf('refused-traffic')), ...(await linesOf('allowed-traffic'))]
-  t.deepEqual({ events: events.length, flows: flows.length }, counts)
+  const textOf = async (name: string) =>
+    (await engine.run('cat', `/var/lib/midonet/${name}`)).stdout
+  const hostId = (await textOf('host-id')).trim()
+  const events = parseLines(await textOf('events'))
+  const flows = parseLines((await textOf('refused-traffic')) + (await textOf('allowed-traffic')))
+  t.deepEqual({ events: events.length, flows: flows.length }, counts[from])
   // The agent omits old connections, so it starts a minute after the release's agent stopped.
   const clock = new WallClock()
   t.teardown(() => clock.close())
-  const stoppedMs = Date.parse(Object(events.at(-1)).time)
+  const stoppedMs = Date.parse(Object(events.at(-1)).time) || Date.now()
   clock.set(Math.round((stoppedMs - Date.now()) / 1000) + 60)
   await engine.startAgent('022', clock.settings)
 
-  const before = readJson(from, 'status.json')
-  const now = await engine.status()
-  t.is(now.host.id, before.host.id)
-  // The names come from Docker, which does not run here.
-  for (const { name: _, ...network } of before.networks)
-    t.like(
-      now.networks.find(({ id }) => id === network.id),
-      network,
-    )
-  for (const { container: _, network: __, ...endpoint } of before.endpoints)
-    t.like(
-      now.endpoints.find(({ id }) => id === endpoint.id),
-      endpoint,
-    )
+  t.is((await engine.status()).host.id, hostId)
+  const exported = await openMemoryStore()
+  await importText(exported, readFileSync(fixtureOf(from, 'export.jsonl'), 'utf8'))
+  t.true(exported.list('vip').length > 0)
+  for (const kind of userKinds) {
+    const now = await engine.objects(kind)
+    for (const stored of exported.list(kind))
+      t.like(
+        now.find(({ id }) => id === stored.id),
+        JSON.parse(JSON.stringify(stored)),
+        kind,
+      )
+  }
 
   const listed = parseLines(await must(engine, 'events', '--json'))
   t.deepEqual(listed.slice(0, events.length), events)
@@ -114,29 +97,29 @@ async function assertSurvives(
       listedFlows.some((listed) => isDeepStrictEqual(listed, flow)),
       JSON.stringify({ flow, listedFlows }),
     )
-  t.regex(await must(engine, 'policy', 'suggest', 'trial'), /watched[\s\S]*192\.0\.2\.2:80/)
   return engine
 }
 
-test.serial('the networks, histories and observation of ff1e547d survive a start', async (t) => {
-  await assertSurvives(t, 'ff1e547d', { events: 84, flows: 3 })
-})
+/** Checks the stored list, the reports of runs and the remembered options. */
+async function assertSandboxes(t: ExecutionContext, engine: Engine): Promise<void> {
+  // The exit status of a report with denials is 1.
+  const policy = async (...words: string[]) =>
+    JSON.parse((await engine.midonet('policy', ...words, '--json')).stdout)
+  // Both releases have recorded the same list and the same job.
+  const [{ name, entries }] = readJson('json/policy-ls.json')
+  t.like(await policy('ls'), [{ name, entries }])
+  const { container, hasDenials, isComplete, lines } = readJson('json/run-report.json')
+  t.like(await policy('report', 'job'), { container, hasDenials, isComplete, lines })
+  // This container was running when its agent stopped, so its record now has a gap.
+  t.like(await policy('report', 'app'), { container: 'app', hasDenials: true, isComplete: false })
+  const { stdout: records } = await engine.run('cat', '/var/lib/midonet/containers')
+  t.regex(records, /"@npm db:80 git\.example\.com:443\/tls"/)
+}
 
-test.serial(
-  'the state of 5b55d543 survives a start, with its stored list and its reports',
-  async (t) => {
-    const engine = await assertSurvives(t, '5b55d543', { events: 82, flows: 5 })
-    const stored = (name: string) => readJson('5b55d543', `json/${name}.json`)
-    // The exit status of a report with denials is 1.
-    const policy = async (...words: string[]) =>
-      JSON.parse((await engine.midonet('policy', ...words, '--json')).stdout)
-    const [{ name, entries }] = stored('policy-ls')
-    t.like(await policy('ls'), [
-      { name, entries, users: [{ kind: 'container', direction: 'egress' }] },
-    ])
-    t.deepEqual(await policy('report', 'job'), stored('run-report'))
-    // This container was running when its agent stopped, so its record now has a gap.
-    const { container, id, started, lines } = stored('policy-report')
-    t.like(await policy('report', 'app'), { container, id, started, lines, isComplete: false })
-  },
-)
+for (const from of releases)
+  test.serial(`the state directory of ${from} survives a start`, async (t) => {
+    const engine = await assertSurvives(t, from)
+    if (!contains(numberedReleases, from)) return
+    t.regex(await must(engine, 'policy', 'suggest', 'trial'), /watched[\s\S]*192\.0\.2\.2:80/)
+    if (from !== 'ff1e547d') await assertSandboxes(t, engine)
+  })

@@ -2,6 +2,7 @@
 import { execFileSync, spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
+import { latestPlugin } from '../../compat/releases.ts'
 import { downloaded } from '../../downloads/catalog.ts'
 import { builtPlugin } from '../../lab/docker/built-plugin.ts'
 import {
@@ -99,11 +100,12 @@ test.serial('a new installation runs on eBPF, and one setting changes the datapa
 })
 
 test.serial(
-  'a host on Open vSwitch stays there when 472bb45 is replaced under traffic',
+  'a host on Open vSwitch stays there when the latest release is replaced under traffic',
   async (t) => {
     const engine = await useMachine(t)
-    await create(engine, downloaded('plugin-472bb45'))
-    t.is(await enable(engine, downloaded('plugin-472bb45')), 'ovs')
+    await create(engine, downloaded(latestPlugin))
+    await engine.mustDocker('plugin', 'set', pluginName, 'MIDONET_DATAPATH=auto')
+    t.is(await enable(engine, downloaded(latestPlugin)), 'ovs')
     const reference = await withoutRootfs(builtPlugin(), (empty) => publishPlugin(engine, empty))
     const address = await createContainers(engine)
     await prolongNeighbours(engine)
@@ -117,10 +119,9 @@ test.serial(
     t.is(await settingOf(engine, 'MIDONET_DATAPATH'), 'auto')
     await t.notThrowsAsync(connection.roundTrip)
 
-    // Removing and creating the plugin resets its settings. The file goes too, since 472bb45 leaves none.
+    // Removing and creating the plugin resets its settings.
     await engine.mustDocker('plugin', 'disable', '--force', pluginName)
     await engine.mustDocker('plugin', 'rm', pluginName)
-    t.is((await engine.run('rm', '/var/lib/midonet/uses-ovs')).code, 0)
     await create(engine, builtPlugin())
     t.is(await enable(engine, builtPlugin()), 'ovs')
     t.is(await settingOf(engine, 'MIDONET_DATAPATH'), 'keep')
