@@ -69,12 +69,20 @@ async function startContainers(engine: Engine): Promise<void> {
   await engine.sleeper('member', withPolicy('back', { 'security-groups': 'web' }))
 }
 
-/** Adds a stored list with its user, and a job that has ended. */
+/** Adds a stored list with its users, and a job that has ended. */
 async function startSandboxes(engine: Engine): Promise<void> {
   const entries = ['packages.example.com:443/tls', '*.example.net:443/tls', '10.8.0.0/24:22']
   await must(engine, 'policy', 'set', 'npm', ...entries)
   const egress = '@npm,db:80,git.example.com:443/tls'
   await engine.sleeper('builder', withPolicy('shop', { egress }), ...proxyDns)
+  const labels = [
+    'com.docker.compose.project=forge',
+    'com.docker.compose.service=web',
+    'com.docker.compose.config-hash=a',
+    'org.midonet.ingress=app:80',
+    'org.midonet.egress=@npm db:80 code.example.com:443',
+  ].flatMap((label) => ['--label', label])
+  await engine.sleeper('labelled', 'shop', ...proxyDns, ...labels)
   const job = `for port in 80 81; do nc -w 1 ${outsideAddress} $port; done; nslookup denied.example.com; true`
   const options = ['--allow', `${outsideAddress}:80`, '--report', runReport.file]
   await must(engine, 'run', ...options, '--', '--name', 'job', image, 'sh', '-c', job)
