@@ -29,10 +29,12 @@ import type { Timers } from '../core/timers.ts'
 import { WorkerSupervisor } from '../core/worker/supervisor.ts'
 import { startingStatus } from '../diagnostics/status/collect.ts'
 import type { StatusSections } from '../diagnostics/status/status.ts'
+import { holdEndpoints } from '../driver/container/decide.ts'
 import { type Driver, startDriver } from '../driver/driver.ts'
 import type { StartedDriver, TimedCall } from '../driver/plugin/server.ts'
 import { openPluginSockets } from '../driver/sockets.ts'
 import { startGateway } from '../gateway/gateway.ts'
+import { migrateStateDirectory } from '../migrations/state-directory.ts'
 import { Emitter } from '../runtime/emitter.ts'
 import { Scope } from '../runtime/scope.ts'
 import type { Source } from '../runtime/trigger.ts'
@@ -132,6 +134,7 @@ async function startSecondPhase(
   const settings = await cluster.start(deletionGuard)
   const store = await cluster.openStore(settings, deletionGuard)
   await rejectOlderAgents(scope, { store, hostId, isManaged: cluster.member !== undefined })
+  await migrateStateDirectory(given.stateDir, (ids) => holdEndpoints(store, ids))
   const underlay = settings.encrypt === 'on' ? undefined : settings.underlay
   await followHost(scope, { store, hostId, links, underlay, nat: cluster.member?.membership })
   const liveness = new Liveness(scope, store, hostId, platform.probeKernel)

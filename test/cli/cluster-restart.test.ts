@@ -19,6 +19,7 @@ test('a command waits for an agent whose start outlasts a request', async (t) =>
     [200, { ready: true }],
   ]
   const server = createServer((request, response) => {
+    if (request.url === '/v1') return void response.end('{}')
     const [status, body] = responses.shift() ?? [500, {}]
     request.resume().on('end', () => response.writeHead(status).end(`${JSON.stringify(body)}\n`))
   })

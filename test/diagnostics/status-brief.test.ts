@@ -16,6 +16,7 @@ const network = (name: string): Status['networks'][number] => ({
   router: 'r',
   internal: false,
   gateway: 'virtual',
+  egress: [{ subnet: '10.1.0.0/24', mode: 'routed' }],
   mtu: 1500,
   endpoints: 0,
   host: undefined,
@@ -37,6 +38,11 @@ const endpoint = (n: number, more: Partial<EndpointStatus> = {}): EndpointStatus
 
 const status: Status = {
   version: '0.1.0',
+  managedPlugin: false,
+  problemDetails: [],
+  vips: [],
+  vteps: [],
+  passes: { reconciler: 0, gateway: 0 },
   host: { id: 'h', name: 'm1' },
   pid: 7,
   upS: 4000,
@@ -65,8 +71,8 @@ test('a healthy host gets a one-line summary, followed by its networks and conta
     `m1: no problems
 midonet 0.1.0, up 66 min, datapath ebpf, store leveldb
 
-NETWORK  SUBNET       EGRESS   CONTAINERS
-red      10.1.0.0/24  virtual  2
+NETWORK  SUBNET       EGRESS  CONTAINERS
+red      10.1.0.0/24  routed  2
 
 CONTAINER  NETWORK  ADDRESS   PUBLISHED
 web2       red      10.1.0.2  8080->80/tcp
