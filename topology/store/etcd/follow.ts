@@ -20,6 +20,9 @@ export const followedEnd = '/midonet0'
 /** The import marker. While it exists, the topology in etcd is incomplete (import.ts). */
 export const importKey = '/midonet/import'
 
+/** The keys of the running agents. A start need not change the head. */
+const agentKeys = { key: '/midonet/v1/hostAlive/', end: '/midonet/v1/hostAlive0' } as const
+
 /** Returns the operation that sets the import marker to a unique value. */
 export function importMark(): Operation {
   return { put: importKey, value: randomUUID() }
@@ -111,7 +114,7 @@ export class ReplicationLoop {
 
   /**
    * Reads a snapshot if the watch cannot resume. Returns the revision up to which other hosts may have
-   * changed durable objects.
+   * changed durable objects, or started their agents.
    */
   async #synchronize(): Promise<number> {
     const { origin } = this.#follower
@@ -121,9 +124,13 @@ export class ReplicationLoop {
     if (origin?.cluster === cluster && origin.revision <= revision && head !== undefined)
       history = await this.#guards.compare(this.#client, origin)
     const isRecent = revision - (origin?.revision ?? 0) <= limits.behind
-    if (history !== 'same' || !isRecent || this.#mustRead)
+    const durable = head?.modRevision ?? 0
+    if (history !== 'same' || !isRecent || this.#mustRead) {
       await this.#readNow(origin !== undefined && history === 'changed')
-    return head?.modRevision ?? 0
+      return durable
+    }
+    const agents = await this.#client.range({ ...agentKeys, revision })
+    return Math.max(durable, ...agents.entries.map(({ modRevision }) => modRevision))
   }
 
   /** Applies a snapshot. If the follower has objects to write back, it does so first. */
