@@ -50,7 +50,6 @@ function settingsTable(): string {
     ['Variable', 'Key in the file', 'Default', 'Description'],
     // The setting is accepted only so that the files of version 0.1.0 stay valid.
     describeSettings()
-      .filter(([name]) => name !== 'MIDONET_FAST_PATH')
       .map(([name, description, value, key]) => [code(name), code(key), code(value), description]),
   )
 }
