@@ -43,9 +43,9 @@ export interface ClusterHostStatus {
   readonly etcd: 'up' | 'no-leader' | 'down' | 'unknown' | undefined
   readonly etcdVersion: string | undefined
   readonly etcdBytes: number | undefined
-  /** The mode that the host has published. Earlier agents omit this field. */
-  readonly encryption?: 'off' | 'migrate' | 'on'
-  /** Absent for this host. Earlier agents omit this field. */
+  /** The mode that the host has published. */
+  readonly encryption: 'off' | 'migrate' | 'on'
+  /** Absent for this host. */
   readonly tunnel?: TunnelStatus
   /** The names of the hosts, other than the one that responds, with which it has no working tunnel. */
   readonly unreachable?: readonly string[]
@@ -63,13 +63,12 @@ export interface MemberStatus {
   readonly mayStop: boolean
   /** Whether all traffic between the hosts is encrypted. */
   readonly encrypts: boolean
-  /** The names of the hosts that do not encrypt, if others do. Earlier agents omit this field. */
-  readonly unencrypted?: readonly string[]
+  /** The names of the hosts that do not encrypt, if others do. */
+  readonly unencrypted: readonly string[]
   readonly certificateExpires: string
   readonly lastSnapshot: { readonly path: string; readonly time: string } | undefined
   readonly hosts: readonly ClusterHostStatus[]
-  /** Earlier agents omit this field. */
-  readonly joining?: readonly JoiningHost[]
+  readonly joining: readonly JoiningHost[]
   /** The names of the running hosts between which the tunnels are unknown, because none of them has answered. */
   readonly unchecked?: readonly string[]
   /** The problems of `midonet status` that concern the cluster. */

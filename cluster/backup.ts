@@ -1,13 +1,15 @@
 /** Backups of a cluster: one file with the topology at one revision, the hosts and the certificate authority. */
 import { createPrivateKey, X509Certificate } from 'node:crypto'
 import { z } from 'zod'
+import { migrateBackup } from '../migrations/cluster-ledger.ts'
 import type { Store } from '../topology/store/store.ts'
 import { exportText } from '../topology/store/transfer.ts'
+import { newestRoster } from './access/draft.ts'
 import { readAuthority } from './credentials.ts'
 import { refuse } from './error.ts'
 import { type ClusterDependencies, isEncrypted, withEtcd } from './host.ts'
 import type { ClusterMembership } from './membership.ts'
-import { hostRecordSchema, readRecords, wantedVoters } from './registry.ts'
+import { completeRoster, hostRecordSchema, readRecords, wantedVoters } from './registry.ts'
 import { ledgerSchema, serialSchema, voterAddresses } from './roster.ts'
 
 /** Tokens are omitted, so that a restore does not revive a revoked one. */
@@ -21,7 +23,7 @@ const backupSchema = z.object({
   authority: z.object({ certificate: z.string(), key: z.string() }),
   hosts: z.array(hostRecordSchema),
   revoked: z.array(serialSchema),
-  ledger: ledgerSchema.optional(),
+  ledger: ledgerSchema,
   /** In the format of `midonet store export`. */
   topology: z.string(),
 })
@@ -45,6 +47,7 @@ export async function createBackup(
   const records = await withEtcd(host, membership, readRecords)
   // This waits until the replica is current.
   await store.check(() => {})
+  const { revoked, ledger } = completeRoster(newestRoster({ host, membership }, records), records)
   const backup: Backup = {
     midonet: 'cluster',
     format: 1,
@@ -54,8 +57,8 @@ export async function createBackup(
     voters: wantedVoters(records),
     authority,
     hosts: [...records.host],
-    revoked: [...new Set([...roster.revoked, ...records.revoked.map(({ id }) => id)])],
-    ledger: roster.ledger && { ...roster.ledger, tokens: [] },
+    revoked,
+    ledger: { ...ledger, tokens: [] },
     topology: exportText(store),
   }
   return `${JSON.stringify(backup)}\n`
@@ -66,7 +69,7 @@ export function parseBackup(text: string): Backup {
   if (/^\s*\{"midonet":"topology"/.test(text))
     refuse('the file is the backup of a single host; restore it with midonet restore')
   try {
-    const backup = backupSchema.parse(JSON.parse(text))
+    const backup = backupSchema.parse(migrateBackup(JSON.parse(text)))
     const { certificate, key } = backup.authority
     if (new X509Certificate(certificate).checkPrivateKey(createPrivateKey(key))) return backup
   } catch {

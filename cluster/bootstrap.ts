@@ -93,11 +93,9 @@ export async function joinCluster(
   report: Report,
 ): Promise<void> {
   checkSettings(host)
-  const { ca, voter, hasLedger } = await greet(host, token, report)
+  const { ca, voter } = await greet(host, token, report)
   const chosen = choosePlace(host, options.address, await sourceFor(voter, ports.service))
   const place = withAdvertised(chosen, options.advertise)
-  if (place.advertised !== undefined && !hasLedger)
-    refuse('upgrade the hosts of the cluster first; they must support --advertise')
   const key = newKey()
   const request = {
     token: { id: token.id, secret: token.secret },
@@ -196,7 +194,7 @@ export function greet(
   host: ClusterDependencies,
   token: Token,
   report: Report,
-): Promise<{ ca: string; voter: string; hasLedger: boolean }> {
+): Promise<{ ca: string; voter: string }> {
   const others = token.addresses.filter((address) => findPlace(host, address) === undefined)
   if (others.length === 0)
     refuse(
@@ -217,7 +215,7 @@ export function greet(
       )
     checkClock(hello.nowMs)
     report(`checked the identity, the version and the clock of the cluster at ${voter}`)
-    return { ca: hello.ca, voter, hasLedger: hello.hasLedger === true }
+    return { ca: hello.ca, voter }
   }).catch(
     explain(
       'cannot reach the cluster',

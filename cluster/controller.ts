@@ -255,17 +255,16 @@ export class ClusterController {
   }
 
   /** Returns the hosts that this host reaches, and whose etcd can join: that of the same or the next release. */
-  async #findSpares(free: readonly registry.HostRecord[], { statuses, roster }: View) {
+  async #findSpares(free: readonly registry.HostRecord[], { statuses }: View) {
     const trust = trustOf(this.#member)
     const oldest = Math.min(...[...statuses.values()].map(({ version }) => minorOf(version)))
     const start = Math.floor(Math.random() * free.length)
     const asked = [...free.slice(start), ...free.slice(0, start)].slice(0, limits.candidates)
     const found = await Promise.all(
       asked.map(async ({ id, address }) => {
-        const { from, etcd, format } =
-          (await orNothing(callHost(address, 'candidate', {}, trust))) ?? {}
-        // The record is the host's own word, but its certificate is not. Release 0.1.0 would drop the ledger.
-        const mayVote = from?.id === id && !from.noVote && (format !== undefined || !roster.ledger)
+        const { from, etcd } = (await orNothing(callHost(address, 'candidate', {}, trust))) ?? {}
+        // The record is the host's own word, but its certificate is not.
+        const mayVote = from?.id === id && !from.noVote
         return mayVote && (etcd === oldest || etcd === oldest + 1) ? [id] : []
       }),
     )

@@ -38,8 +38,7 @@ export function handlersOf(member: MemberView, events: HandlerEvents): Handlers 
   return {
     async hello() {
       const { ca } = readCredentials(host.files)
-      const hasLedger = member.membership.roster.ledger !== undefined
-      return { protocol: protocolVersion, version, nowMs: Date.now(), ca, hasLedger }
+      return { protocol: protocolVersion, version, nowMs: Date.now(), ca, hasLedger: true }
     },
     join: (request, caller) => admissions.admit(request, caller),
     async withdraw(_, caller) {
@@ -71,7 +70,7 @@ export function handlersOf(member: MemberView, events: HandlerEvents): Handlers 
     },
     async succession({ succession }, caller) {
       events.onSuccession(succession, caller.address)
-      return { succession: member.membership.roster.ledger?.succession }
+      return { succession: member.membership.roster.ledger.succession }
     },
     async encryption(_, caller) {
       identify(member, caller)
@@ -104,9 +103,9 @@ function receiveRoster(
   const from = identify(member, caller, true)
   const { revoked, ledger } = member.membership.roster
   if (revoked.includes(from.serial)) return
-  if (!offerRoster(member, roster, from) && ledger !== undefined)
+  if (!offerRoster(member, roster))
     warn(`ignored a roster from ${caller.address} that the authority has not signed`)
-  const isUnlisted = ledger?.hosts.every(({ serial }) => serial !== from.serial) === true
+  const isUnlisted = ledger.hosts.every(({ serial }) => serial !== from.serial)
   // The caller repeats its call every minute.
   if (isUnlisted && readAuthority(member.host.files) !== undefined)
     admissions
@@ -129,7 +128,7 @@ function identify(
 function holderOf({ membership }: MemberView, { publicKey }: Caller) {
   const serial = publicKey && serialOf(publicKey)
   return (
-    membership.roster.ledger?.hosts.find((host) => host.serial === serial) ??
+    membership.roster.ledger.hosts.find((host) => host.serial === serial) ??
     refuse(removals.unlisted)
   )
 }
@@ -137,7 +136,7 @@ function holderOf({ membership }: MemberView, { publicKey }: Caller) {
 /** Checks a seat against the certificate, the signed roster and etcd's own list. */
 async function requireVoter(member: MemberView, identity: Identity, caller: Caller): Promise<void> {
   const { host, membership } = member
-  const { members, ledger } = membership.roster
+  const { members } = membership.roster
   const reason = 'only voters get the key of the authority'
   const seat = members.find((member) => member.host === identity.id)
   if (seat === undefined || identity.noVote) refuse(reason)
@@ -145,8 +144,7 @@ async function requireVoter(member: MemberView, identity: Identity, caller: Call
   const admins = new EtcdAdmins(tlsFilesOf(host.files))
   try {
     const known = (await admins.at(membership.address).members()).find(({ id }) => id === seat.id)
-    // A learner of release 0.1.0 cannot start its etcd without the key.
-    if (known === undefined || (known.isLearner && ledger !== undefined)) unavailable(reason)
+    if (known === undefined || known.isLearner) unavailable(reason)
   } finally {
     admins.close()
   }

@@ -17,6 +17,7 @@
  */
 import { existsSync, rmSync } from 'node:fs'
 import { writeSecretFile } from '../files/file.ts'
+import { migrateSnapshots } from '../migrations/cluster-snapshots.ts'
 import type { Problem } from '../problems/index.ts'
 import { Emitter } from '../runtime/emitter.ts'
 import { assertInvariant } from '../runtime/invariant.ts'
@@ -174,6 +175,7 @@ export class Member implements ActiveMember {
   /** Starts etcd if this host has a seat. It does not wait for other hosts. */
   async start(): Promise<void> {
     settleCredentials(this.host.files)
+    await this.#attempt('snapshot', async () => migrateSnapshots(this.host.files.snapshots))
     await this.#local.run()
     this.#remote.within(0)
   }

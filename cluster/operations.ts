@@ -153,7 +153,7 @@ async function handOver(member: Member, report: Report): Promise<void> {
   if (!hasQuorum) refuse(`the cluster has no quorum; ${remedy}`)
   if (hosts.length === 1) return
   const { ledger } = member.membership.roster
-  if (ledger?.hosts.every(({ id, noVote }) => noVote === true || id === member.host.hostId))
+  if (ledger.hosts.every(({ id, noVote }) => noVote === true || id === member.host.hostId))
     refuse('no other host may vote; add one, or add --force to leave the cluster without a voter')
   // A host without a vote must not get one now.
   await member.announce('leaving')

@@ -51,6 +51,7 @@ export const calls = {
       version: z.string().max(64),
       nowMs: z.number(),
       ca: pem,
+      /** Without it, a joining host of version 0.3.0 refuses `--advertise`. */
       hasLedger: z.boolean().optional(),
     }),
   ],
@@ -75,10 +76,10 @@ export const calls = {
   /** Undoes the `join` of the caller. */
   withdraw: [z.object({}), z.object({})],
   /** Renews a certificate. The caller's may be from an earlier authority, if the ledger has its key. */
-  certificate: [z.object(place), z.object({ certificate: pem, roster: rosterSchema.optional() })],
+  certificate: [z.object(place), z.object({ certificate: pem, roster: rosterSchema })],
   /** Only for voters. */
   authority: [z.object({}), z.object({ key: pem })],
-  /** Both sides keep the newer roster, if it is signed or from a voter. A revoked client only receives one. */
+  /** Both sides keep the newer roster, if it is signed. A revoked client only receives one. */
   roster: [
     z.object({ roster: rosterSchema }),
     z.object({ host: hostIdSchema, roster: rosterSchema }),
@@ -180,7 +181,7 @@ export async function callAny<T>(
   throw new ApiError('TIMEOUT', reasons.join('; ') || 'the cluster has no other voter')
 }
 
-/** Returns the result of a call to a host that may be down or of another version, or undefined. */
+/** Returns the result of a call to a host that may be down or may refuse it, or undefined. */
 export function orNothing<T>(call: Promise<T>): Promise<T | undefined> {
   return call.catch((error) => (error instanceof ApiError ? undefined : Promise.reject(error)))
 }

@@ -1,18 +1,12 @@
 /**
- * The cluster's own records in etcd: hosts, tokens, revoked certificates and the roster. They are outside the
- * topology's key range, so no API, export or replica contains them.
+ * The cluster's own records in etcd: hosts, settings and the roster. They are outside the topology's key range,
+ * so no API, export or replica contains them.
  */
 import { z } from 'zod'
+import { fillLedger, type RecordEntry } from '../migrations/cluster-ledger.ts'
 import type { EtcdCalls } from '../topology/store/etcd/client.ts'
 import type { Comparison, Operation } from '../topology/store/etcd/message.ts'
-import {
-  addressSchema,
-  hostIdSchema,
-  type Roster,
-  rosterSchema,
-  serialSchema,
-  tokenSchema,
-} from './roster.ts'
+import { addressSchema, hostIdSchema, type Roster, rosterSchema, serialSchema } from './roster.ts'
 
 const prefix = '/midonet-cluster/'
 const batchSize = 50
@@ -26,7 +20,7 @@ export const hostRecordSchema = z.object({
   /** A joining host has a certificate, but has not yet started as a member. */
   state: z.enum(['joining', 'member', 'leaving']),
   sinceMs: z.number(),
-  /** The host format of the agent. Release 0.1.0 writes none of the following fields. */
+  /** The host format of the agent. Version 0.3.0 refuses some commands while a record lacks it. */
   format: z.int().optional(),
   noVote: z.boolean().optional(),
   /** As in the host's membership. */
@@ -35,8 +29,6 @@ export const hostRecordSchema = z.object({
 
 const schemas = {
   host: hostRecordSchema,
-  token: tokenSchema,
-  revoked: z.object({ id: serialSchema, sinceMs: z.number() }),
   /** The records have the ids `voters` and `encrypt`. */
   setting: z.object({ id: z.string(), value: z.number() }),
   /** The only record has the id `current`. */
@@ -54,6 +46,8 @@ export type Records = { readonly [K in Kind]: readonly RecordOf<K>[] } & {
   readonly revision: number
   /** The records that this version cannot read, as `KIND/ID`. They must not count as absent. */
   readonly unreadable: readonly string[]
+  /** The keys and values as they are stored. */
+  readonly entries: readonly RecordEntry[]
 }
 
 /** Returns the operation that writes a record. */
@@ -71,9 +65,9 @@ export function putRoster(roster: Roster): Operation {
   return put('roster', { id: 'current', roster })
 }
 
-/** Returns the operation that revokes the certificates with a serial number. */
-export function revoke(serial: string): Operation {
-  return put('revoked', { id: serial, sinceMs: Date.now() })
+/** Returns a roster after the part of its migration that needs the records. */
+export function completeRoster(roster: Roster, { entries }: Records): Roster {
+  return rosterSchema.parse(fillLedger(roster, entries))
 }
 
 /** Returns the condition that a record is unchanged since `records` were read. */
@@ -109,9 +103,8 @@ export async function readRecords(client: Pick<EtcdCalls, 'range'>): Promise<Rec
   return {
     revision,
     unreadable,
+    entries,
     host: list('host', schemas.host),
-    token: list('token', schemas.token),
-    revoked: list('revoked', schemas.revoked),
     setting: list('setting', schemas.setting),
     roster: list('roster', schemas.roster),
   }

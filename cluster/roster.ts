@@ -4,6 +4,7 @@
  */
 import { isIPv6 } from 'node:net'
 import { z } from 'zod'
+import { migrateRoster } from '../migrations/cluster-ledger.ts'
 
 /** The TCP ports of a cluster. They differ from etcd's defaults, which another etcd on the host may use. */
 export const ports = { store: 7379, peers: 7380, service: 7381 } as const
@@ -42,10 +43,10 @@ export const tokenSchema = z.object({
   id: z.string().max(64),
   digest: z.string().max(64),
   expiresMs: z.number(),
-  /** The host that has printed the secret. Release 0.1.0 does not record it. */
+  /** The host that has printed the secret, if that is known. */
   createdBy: hostIdSchema.optional(),
   noVote: z.boolean().optional(),
-  /** The number of hosts that the token admits, and that it has admitted. */
+  /** The number of hosts that the token admits, and that it has admitted. Without `used`, any host may have. */
   uses: z.int().optional(),
   used: z.int().optional(),
 })
@@ -79,8 +80,7 @@ export const ledgerSchema = z.object({
   succession: successionSchema.optional(),
 })
 
-/** The schema of a roster. */
-export const rosterSchema = z.object({
+const currentRoster = z.object({
   /** The Unix time in seconds at which this etcd cluster began. Each restore and recovery raises it. */
   generation: z.int().min(0),
   version: z.int().min(0),
@@ -88,10 +88,12 @@ export const rosterSchema = z.object({
   /** The addresses of some other hosts, which may know a newer roster after all voters were lost. */
   contacts: z.array(addressSchema).max(limits.contacts),
   revoked: z.array(serialSchema).max(limits.revoked),
-  /** Release 0.1.0 drops both fields, so the ledger begins when all hosts have been upgraded. */
-  ledger: ledgerSchema.optional(),
+  ledger: ledgerSchema,
   signature: signatureSchema.optional(),
 })
+
+/** The schema of a roster, on disk, in etcd and in a call. */
+export const rosterSchema = z.preprocess(migrateRoster, currentRoster)
 
 /** The members of a cluster's etcd at one time. */
 export type Roster = z.infer<typeof rosterSchema>

@@ -3,7 +3,7 @@
  * monotonic clock spaces them, so that a step of the system's clock neither adds nor deletes one.
  */
 import * as fs from 'node:fs'
-import { basename, dirname, join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { writeSecretFile } from '../files/file.ts'
 import { withHostPaths } from '../files/host-path.ts'
 import { realClock } from '../runtime/clock.ts'
@@ -20,8 +20,6 @@ export const limits = {
   formerClusters: 3,
   /** A smaller difference between the two clocks is not a step. */
   stepMs: 60_000,
-  /** The certificate of the authority is in this first part of a file. */
-  headBytes: 4_096,
 } as const
 
 /** A snapshot, with its time in ISO format. */
@@ -37,13 +35,13 @@ export interface Clocks {
 }
 
 interface Entry extends Snapshot {
-  /** Counts the snapshots of all clusters. It is 0 for those of version 0.1.0. */
+  /** Counts the snapshots of all clusters. */
   readonly sequence: number
   readonly cluster: string
 }
 
 const systemClocks: Clocks = { wall: () => Date.now(), monotonic: () => realClock.now() }
-const fileName = /^(?:(\d{6,})-)?(\d{4}-\d\d-\d\dT\d\d)(\d\d)(\d\d\.\d{3}Z)\.json$/
+const fileName = /^(\d{6,})-(\d{4}-\d\d-\d\dT\d\d)(\d\d)(\d\d\.\d{3}Z)\.json$/
 const folderName = /^[0-9a-f]{12}$/
 
 /** The snapshots of one member. */
@@ -93,8 +91,6 @@ export class Snapshots {
 export class SnapshotHistory {
   readonly #root: string
   readonly #clocks: Clocks
-  /** By path, the cluster of each file of version 0.1.0, which wrote those of all clusters into the root. */
-  readonly #owners = new Map<string, string | undefined>()
   /** The newest snapshot, and its time on the monotonic clock. */
   #newest: { readonly path: string; readonly takenMs: number } | undefined
 
@@ -141,7 +137,7 @@ export class SnapshotHistory {
     for (const former of clusters.slice(1 + limits.formerClusters)) {
       for (const entry of entries) if (entry.cluster === former) fs.rmSync(entry.path)
       const folder = join(this.#root, former)
-      if (fs.existsSync(folder) && namesIn(folder).length === 0) fs.rmdirSync(folder)
+      if (namesIn(folder).length === 0) fs.rmdirSync(folder)
     }
     return path
   }
@@ -159,25 +155,17 @@ export class SnapshotHistory {
 
   /** Returns the snapshots of all clusters, the newest first. */
   #entries(): readonly Entry[] {
-    const paths = namesIn(this.#root).flatMap((name) => {
-      const path = join(this.#root, name)
-      return folderName.test(name) ? namesIn(path).map((name) => join(path, name)) : path
-    })
-    for (const path of this.#owners.keys()) if (!paths.includes(path)) this.#owners.delete(path)
-    return paths
-      .flatMap((path) => {
-        const [, sequence = 0, hour, minute, second] = fileName.exec(basename(path)) ?? []
-        const cluster = hour && this.#clusterOf(path)
-        const time = `${hour}:${minute}:${second}`
-        return cluster ? { path, time, cluster, sequence: Number(sequence) } : []
-      })
+    return namesIn(this.#root)
+      .filter((name) => folderName.test(name))
+      .flatMap((cluster) =>
+        namesIn(join(this.#root, cluster)).flatMap((name) => {
+          const [, sequence, hour, minute, second] = fileName.exec(name) ?? []
+          const path = join(this.#root, cluster, name)
+          const time = `${hour}:${minute}:${second}`
+          return sequence === undefined ? [] : { path, time, cluster, sequence: Number(sequence) }
+        }),
+      )
       .sort((a, b) => b.sequence - a.sequence || b.time.localeCompare(a.time))
-  }
-
-  #clusterOf(path: string): string | undefined {
-    if (path !== join(this.#root, basename(path))) return basename(dirname(path))
-    if (!this.#owners.has(path)) this.#owners.set(path, readOwner(path))
-    return this.#owners.get(path)
   }
 }
 
@@ -188,20 +176,4 @@ export function clusterIdOf(certificate: string): string {
 
 function namesIn(folder: string): readonly string[] {
   return fs.existsSync(folder) ? fs.readdirSync(folder) : []
-}
-
-/** Returns the cluster of a backup. A file without a valid certificate belongs to none, and is never deleted. */
-function readOwner(path: string): string | undefined {
-  const head = Buffer.alloc(limits.headBytes)
-  const fd = fs.openSync(path, 'r')
-  try {
-    fs.readSync(fd, head)
-  } finally {
-    fs.closeSync(fd)
-  }
-  try {
-    return clusterIdOf(JSON.parse(/"certificate":("[^"]*")/.exec(head.toString())?.[1] ?? ''))
-  } catch {
-    return undefined
-  }
 }

@@ -209,10 +209,10 @@ export async function backUpCluster(
 }
 
 function formatTokens(tokens: readonly TokenStatus[]): string {
-  const rows = tokens.map(({ id, expires, mayVote, usesLeft, hosts = [] }) => [
+  const rows = tokens.map(({ id, expires, mayVote, usesLeft, hosts }) => [
     id,
     expires,
-    mayVote === false ? 'no' : 'yes',
+    mayVote ? 'yes' : 'no',
     String(usesLeft ?? '-'),
     hosts.join(', ') || '-',
   ])
@@ -231,12 +231,6 @@ async function printToken({ ttl, vote, uses, quiet }: TokenOptions): Promise<voi
     ...(uses !== undefined && { uses: Number(uses) }),
   }
   const { text, tokens = [] } = await operate({ operation: 'token', ttlMs, ...limits })
-  const [made] = tokens
-  // An agent of an earlier release ignores the options.
-  if (made !== undefined && made.mayVote === undefined && Object.keys(limits).length > 0) {
-    await operate({ operation: 'revoke', id: made.id })
-    throw new CommandError('the agent is of an earlier version; restart it, and repeat the command')
-  }
   if (quiet === true) return console.log(text)
   const until = `${tokens[0]?.expires.slice(0, 16).replace('T', ' ')} UTC`
   console.log(`Run this command on each host that joins. It is valid until ${until}.\n`)

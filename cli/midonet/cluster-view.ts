@@ -12,7 +12,7 @@ export function formatCluster({ mode, cluster }: ClusterStatus): string {
     return 'This host uses an etcd that MidoNet does not manage. midonet host list shows the hosts.'
   if (cluster === undefined)
     return 'This host is not in a cluster. Run midonet cluster init, or midonet cluster join TOKEN.'
-  const { hosts, joining = [], unchecked = [], lastSnapshot } = cluster
+  const { hosts, joining, unchecked = [], lastSnapshot } = cluster
   const rows = hosts.map((host) => [
     `${host.name}${host.isLocal ? ' (this host)' : ''}`,
     host.address ?? '-',
@@ -47,7 +47,7 @@ export function formatCluster({ mode, cluster }: ClusterStatus): string {
 
 /** Returns two sentences about the size and the state of a cluster. */
 export function summaryOf(cluster: MemberStatus): string {
-  const { id, hosts, voters, hasQuorum, encrypts, unencrypted = [] } = cluster
+  const { id, hosts, voters, hasQuorum, encrypts, unencrypted } = cluster
   const count = (number: number, noun: string) => `${number} ${noun}${number === 1 ? '' : 's'}`
   const size = `${count(hosts.length, 'host')} and ${count(voters, 'voter')}`
   const traffic =

@@ -105,10 +105,10 @@ export class Admissions {
     })
   }
 
-  /** Returns the tokens. The roster on this host lacks one only if it is a moment old, or has no ledger. */
+  /** Returns the tokens. The roster on this host lacks one only if it is a moment old. */
   async #tokensWith(id: string): Promise<readonly KnownToken[]> {
     const { host, membership } = this.#member
-    const known = membership.roster.ledger?.tokens ?? []
+    const known = membership.roster.ledger.tokens
     if (known.some((record) => record.id === id)) return known
     const waitMs = this.#lookupMs + lookupMs - host.clock.now()
     this.#lookup ??= pause(host, Math.max(waitMs, 0)).then(async () => {
@@ -179,7 +179,7 @@ function enter(draft: RosterDraft, request: Request, token: KnownToken): void {
   draft.setHost(id, { id, name, address, serial, state: 'joining', sinceMs: Date.now(), noVote })
 }
 
-/** A token of release 0.1.0 stays without a count, which marks it as one that any host may have used. */
+/** A token without a count stays so, which marks it as one that any host may have used. */
 function countUse(draft: RosterDraft, id: string | undefined, change: number): void {
   draft.tokens = draft.tokens.map((token) =>
     token.id === id && token.used !== undefined

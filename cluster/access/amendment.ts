@@ -6,7 +6,7 @@ import { refuse } from '../error.ts'
 import { type MemberView, trustOf } from '../host.ts'
 import { callAny, callHost, type RequestOf } from '../protocol.ts'
 import { type KnownToken, limits, voterAddresses } from '../roster.ts'
-import { amendRoster, earlierHosts, type RosterDraft } from './draft.ts'
+import { amendRoster, type RosterDraft } from './draft.ts'
 
 /** A requested change. */
 export type Amendment = RequestOf<'amend'>
@@ -18,9 +18,7 @@ export async function requestAmendment(
 ): Promise<readonly KnownToken[]> {
   const { files } = member.host
   const { roster } = member.membership
-  // Without a ledger, the change consists of records, and needs no signature.
-  if (roster.ledger === undefined || readAuthority(files) !== undefined)
-    return amend(member, amendment, ownIdentity(files))
+  if (readAuthority(files) !== undefined) return amend(member, amendment, ownIdentity(files))
   const ask = (at: string) => callHost(at, 'amend', amendment, trustOf(member))
   return (await callAny(voterAddresses(roster), ask)).tokens
 }
@@ -45,7 +43,7 @@ function apply(draft: RosterDraft, amendment: Amendment, caller: Identity): read
   if (amendment.kind === 'expel') {
     const ended = endTokensOf(draft, amendment.host)
     // A member that lost its certificate while it votes could cost the quorum, so the controller takes its seat first.
-    if (draft.hasLedger && !draft.members.some(({ host }) => host === amendment.host))
+    if (!draft.members.some(({ host }) => host === amendment.host))
       revokeHost(draft, amendment.host)
     return ended
   }
@@ -56,9 +54,7 @@ function apply(draft: RosterDraft, amendment: Amendment, caller: Identity): read
 }
 
 function addToken(draft: RosterDraft, requested: KnownToken, caller: Identity): KnownToken {
-  const { noVote, uses } = requested
-  if (noVote === true || uses !== undefined) requireLedger(draft, '--no-vote and --uses')
-  if (caller.noVote && noVote !== true)
+  if (caller.noVote && requested.noVote !== true)
     refuse('this host has no right to vote, so it cannot give one; add --no-vote')
   const others = draft.tokens.filter(({ id }) => id !== requested.id)
   if (others.length >= limits.tokens)
@@ -70,29 +66,17 @@ function addToken(draft: RosterDraft, requested: KnownToken, caller: Identity): 
   return token
 }
 
-/** Refuses a feature that a host of release 0.1.0 would ignore. @throws ApiError */
-export function requireLedger(
-  { hasLedger, records }: Pick<RosterDraft, 'hasLedger' | 'records'>,
-  feature: string,
-): void {
-  const names = earlierHosts(records)
-  if (names.length > 0)
-    refuse(`upgrade ${names.slice(0, 10).join(', ')} first; all hosts must support ${feature}`)
-  if (!hasLedger)
-    refuse('the cluster is finishing its upgrade; repeat the command in a few seconds')
-}
-
 /** Ends the tokens whose secrets a host may know, and returns them. */
 export function endTokensOf(draft: RosterDraft, host: string): readonly KnownToken[] {
   const holders = draft.ledger.hosts.filter(({ id }) => id === host)
-  // A host that joined before the ledger began may have used any token of that time.
+  // A host whose token is unknown may have used any token whose uses are not counted.
   const isUnknown = holders.some(({ token }) => token === undefined)
   return endTokens(
     draft,
     ({ id, createdBy, used }) =>
       createdBy === host ||
       holders.some(({ token }) => token === id) ||
-      (isUnknown && (used === undefined || !draft.hasLedger)),
+      (isUnknown && used === undefined),
   )
 }
 

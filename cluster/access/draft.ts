@@ -1,10 +1,9 @@
 /**
  * Changes of the roster. Any member can write to etcd, so a voter builds only on a roster that the authority has
- * signed, and never on an older one than its own. Until all hosts are upgraded, the roster has no ledger, and the
- * records of release 0.1.0 stand in for it.
+ * signed, and never on an older one than its own.
  */
 import { hostname } from 'node:os'
-import { ledgerFormat } from '../../topology/host-format.ts'
+import { obsoleteKeys } from '../../migrations/cluster-ledger.ts'
 import type { EtcdCalls } from '../../topology/store/etcd/client.ts'
 import type { Comparison, Operation } from '../../topology/store/etcd/message.ts'
 import { type Authority, readAuthority, readCredentials } from '../credentials.ts'
@@ -24,7 +23,7 @@ import { isSigned, signRoster } from './signature.ts'
 
 /** The attempts at a change while other voters make theirs. */
 const attemptsMax = 30
-/** The most versions by which a voter overtakes the unsigned roster of an earlier release. */
+/** The most versions by which a voter overtakes a stored roster that the authority has not signed. */
 const leadMax = 100
 
 /** Returns the authority. Its absence is not a refusal, so a caller tries another voter. @throws ApiError */
@@ -32,18 +31,14 @@ export function authorityOf({ files }: ClusterDependencies): Authority {
   return readAuthority(files) ?? unavailable(`${hostname()} is not a voter`)
 }
 
-/** Returns the ledger that the records of etcd imply. */
-export function ledgerFrom({ host, token }: Pick<registry.Records, 'host' | 'token'>): Ledger {
-  // Release 0.1.0 does not record which hosts have been voters.
-  const hosts = host.map(({ id, serial, noVote }) => ({ id, serial, noVote, hadKey: !noVote }))
-  return { hosts, tokens: token.slice(0, limits.tokens), formerAuthorities: [] }
-}
-
-/** Returns the names of the hosts that run a release without ledgers. */
-export function earlierHosts({ host }: Pick<registry.Records, 'host'>): readonly string[] {
-  return host
-    .filter(({ state, format = 0 }) => state === 'member' && format < ledgerFormat)
-    .map(({ name }) => name)
+/** Returns the newest roster that a member can trust: its own, or the one in etcd. */
+export function newestRoster(
+  { host, membership: { roster: own } }: Pick<MemberView, 'host' | 'membership'>,
+  records: registry.Records,
+): Roster {
+  const stored = records.roster[0]?.roster
+  const { ca } = readCredentials(host.files)
+  return stored !== undefined && isNewer(stored, own) && isSigned(stored, ca) ? stored : own
 }
 
 /** A change of the roster, and of the records that go with it. */
@@ -53,25 +48,20 @@ export class RosterDraft {
   members: Roster['members']
   contacts: Roster['contacts']
   ledger: Ledger
-  /** Whether the roster has the ledger. */
-  hasLedger: boolean
   readonly #member: MemberView
   readonly #revoked: Set<string>
   readonly #conditions: Comparison[] = []
   readonly #operations: Operation[] = []
 
   constructor(member: MemberView, records: registry.Records) {
-    const own = member.membership.roster
-    const stored = records.roster[0]?.roster
-    const { ca } = readCredentials(member.host.files)
     this.#member = member
     this.records = records
-    this.base = stored !== undefined && isNewer(stored, own) && isSigned(stored, ca) ? stored : own
-    this.members = this.base.members
-    this.contacts = this.base.contacts
-    this.ledger = this.base.ledger ?? ledgerFrom(records)
-    this.hasLedger = this.base.ledger !== undefined
-    this.#revoked = new Set(this.base.revoked)
+    this.base = newestRoster(member, records)
+    const { members, contacts, ledger, revoked } = registry.completeRoster(this.base, records)
+    this.members = members
+    this.contacts = contacts
+    this.ledger = ledger
+    this.#revoked = new Set(revoked)
   }
 
   /** The tokens that have not expired. */
@@ -96,15 +86,7 @@ export class RosterDraft {
   revoke(serial: string): void {
     const hosts = this.ledger.hosts.filter((host) => host.serial !== serial)
     this.ledger = { ...this.ledger, hosts }
-    if (!this.#revoked.has(serial)) this.#operations.push(registry.revoke(serial))
     this.#revoked.add(serial)
-  }
-
-  /** Takes over the revocations that an agent of release 0.1.0 has written. */
-  absorbRevocations(): void {
-    if (this.hasLedger) return
-    for (const { id } of this.records.revoked.toSorted((a, b) => a.sinceMs - b.sinceMs))
-      this.#revoked.add(id)
   }
 
   /** Writes or deletes a host's record, unless it changes in the meantime. */
@@ -115,16 +97,15 @@ export class RosterDraft {
 
   /** Commits the draft, and adopts the new roster. @throws StoreError; ApiError on a host without the authority */
   async commit(client: Pick<EtcdCalls, 'txn'>): Promise<'unchanged' | 'done' | 'conflict'> {
-    const { base, members, contacts, records } = this
+    const { base, members, contacts, ledger, records } = this
     const { signature: _, ...before } = base
     const revoked = [...this.#revoked].slice(-limits.revoked)
-    const ledger = this.hasLedger ? this.ledger : undefined
     const next = { ...before, members, contacts, revoked, ledger }
     const isChanged = textOf(next) !== textOf(before)
-    const operations = [...this.#operations, ...this.#tokenOperations()]
+    const obsolete = obsoleteKeys(records.entries).map((key) => ({ delete: key }))
+    const operations = [...this.#operations, ...obsolete]
     const stored = records.roster[0]?.roster
-    // Without a ledger, the leader may be of release 0.1.0, which would overwrite the record again and again.
-    const isStale = this.hasLedger && (stored === undefined || textOf(stored) !== textOf(base))
+    const isStale = stored === undefined || textOf(stored) !== textOf(base)
     if (!isChanged && !isStale && operations.length === 0) return 'unchanged'
     const roster = isChanged || isStale ? this.#sign(next) : undefined
     const { succeeded } = await client.txn(
@@ -140,18 +121,6 @@ export class RosterDraft {
     const lead = stored?.generation === roster.generation ? stored.version - roster.version : 0
     const version = roster.version + Math.min(Math.max(lead, 0), leadMax) + 1
     return signRoster({ ...roster, version }, authorityOf(this.#member.host).key)
-  }
-
-  /** The tokens without restrictions also have records, so that they stay valid after a rollback. */
-  #tokenOperations(): readonly Operation[] {
-    const { token: stored } = this.records
-    const plain = this.ledger.tokens.filter(({ noVote, uses }) => !noVote && uses === undefined)
-    const lacks = (list: readonly KnownToken[]) => (token: KnownToken) =>
-      !list.some(({ id }) => id === token.id)
-    return [
-      ...plain.filter(lacks(stored)).map((token) => registry.put('token', token)),
-      ...stored.filter(lacks(plain)).map(({ id }) => registry.remove('token', id)),
-    ].slice(0, limits.tokens)
   }
 }
 

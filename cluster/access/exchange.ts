@@ -1,27 +1,16 @@
 /** The exchange of rosters between agents, which needs no store. */
-import { type Identity, readCredentials } from '../credentials.ts'
+import { readCredentials } from '../credentials.ts'
 import { type ActiveMember, type MemberView, trustOf } from '../host.ts'
 import { knownAddresses, publicAddressOf } from '../membership.ts'
 import { callHost, orNothing } from '../protocol.ts'
-import { isNewer, isVoterIn, type Roster, type Succession } from '../roster.ts'
+import { isNewer, type Roster, type Succession } from '../roster.ts'
 import { isSigned } from './signature.ts'
 import type { Successor } from './successor.ts'
 
-/** Keeps a newer roster if the authority has signed it, or a voter has sent it. Returns false if it is refused. */
-export function offerRoster(
-  member: MemberView,
-  roster: Roster,
-  from: Identity | undefined,
-): boolean {
-  const own = member.membership.roster
-  if (!isNewer(roster, own)) return true
-  // The voters of release 0.1.0 sign nothing.
-  const isOfVoter =
-    from !== undefined &&
-    !from.noVote &&
-    !own.revoked.includes(from.serial) &&
-    isVoterIn(own, from.id)
-  const isTrusted = isOfVoter || isSigned(roster, readCredentials(member.host.files).ca)
+/** Keeps a newer roster if the authority has signed it. Returns false if it is refused. */
+export function offerRoster(member: MemberView, roster: Roster): boolean {
+  if (!isNewer(roster, member.membership.roster)) return true
+  const isTrusted = isSigned(roster, readCredentials(member.host.files).ca)
   if (isTrusted) member.adopt(roster)
   return isTrusted
 }
@@ -38,10 +27,10 @@ export async function exchangeWith(
   const { roster } = member.membership
   const response = await orNothing(callHost(address, 'roster', { roster }, trustOf(member)))
   if (response !== undefined) {
-    offerRoster(member, response.roster, response.from)
+    offerRoster(member, response.roster)
     return response.from?.id
   }
-  const succession = roster.ledger?.succession
+  const { succession } = roster.ledger
   if (succession === undefined && onSuccession === undefined) return undefined
   const announced = await orNothing(callHost(address, 'succession', { succession }, {}))
   onSuccession?.(announced?.succession)

@@ -1,5 +1,6 @@
 /** The signatures of rosters, by the authority, and of a new authority, by the own key of a host. */
 import { sign, verify } from 'node:crypto'
+import { asSigned } from '../../migrations/cluster-ledger.ts'
 import { publicKeyOf } from '../credentials.ts'
 import { type Roster, rosterSchema, type Succession } from '../roster.ts'
 
@@ -29,7 +30,7 @@ export function isAuthentic(succession: Succession): boolean {
 
 /** The schema puts the fields into one order. */
 function rosterText({ signature: _, ...content }: Roster): string {
-  return `MidoNet roster\n${JSON.stringify(rosterSchema.parse(content))}`
+  return `MidoNet roster\n${JSON.stringify(asSigned(rosterSchema.parse(content)))}`
 }
 
 function successionText(succession: Pick<Succession, 'ca' | 'generation' | 'address'>): string {

@@ -47,7 +47,7 @@ export class Successor {
   offer(succession: Succession | undefined, via: string): boolean {
     if (succession === undefined || !isAuthentic(succession)) return false
     const serial = serialOf(succession.signer)
-    const holder = this.#member.membership.roster.ledger?.hosts.find(
+    const holder = this.#member.membership.roster.ledger.hosts.find(
       (host) => host.serial === serial,
     )
     if (holder === undefined || holder.noVote === true) return false
@@ -78,7 +78,7 @@ export class Successor {
   get #current(): Offer | undefined {
     const { ledger } = this.#member.membership.roster
     const offer = this.#offer
-    const isListed = ledger?.hosts.some(({ id }) => id === offer?.signer) === true
+    const isListed = ledger.hosts.some(({ id }) => id === offer?.signer)
     return offer !== undefined && isListed && this.#isNews(offer.succession) ? offer : undefined
   }
 
@@ -104,8 +104,7 @@ export class Successor {
       if (isRemoval(error)) member.save({ isRefused: true })
       throw error
     })
-    if (roster === undefined || !isSigned(roster, ca))
-      unavailable('the new authority has sent no roster')
+    if (!isSigned(roster, ca)) unavailable('the new authority has not signed its roster')
     await member.pauseFor(async () => {
       await host.etcd.stop()
       await changeCredentials(files, member.membership.roster.generation, async () => {

@@ -3,12 +3,12 @@ import type { Store } from '../../topology/store/store.ts'
 import { removeHost } from '../hosts/removal.ts'
 import { isVoterIn, limits, type Roster } from '../roster.ts'
 import { endTokensOf, revokeHost } from './amendment.ts'
-import { earlierHosts, type RosterDraft } from './draft.ts'
+import type { RosterDraft } from './draft.ts'
 
 /** The time after which the certificate of an unfinished join is revoked. */
 const joiningMs = 600_000
 
-/** Updates the members and what follows from them, and begins the ledger when all hosts can keep it. */
+/** Updates the members and what follows from them. */
 export function refreshRoster(draft: RosterDraft, members: Roster['members']): void {
   const { records, ledger } = draft
   draft.members = members
@@ -16,19 +16,11 @@ export function refreshRoster(draft: RosterDraft, members: Roster['members']): v
     .filter(({ id, state }) => state === 'member' && !members.some(({ host }) => host === id))
     .slice(0, limits.contacts)
     .map(({ address }) => address)
-  draft.absorbRevocations()
   const voters = { ...draft.base, members }
   const hosts = ledger.hosts
     .filter(({ serial }) => !draft.isRevoked(serial))
     .map((host) => (isVoterIn(voters, host.id) ? { ...host, hadKey: true } : host))
-  // A token of release 0.1.0, or from before the ledger, has no count of its uses.
-  const tokens = draft.tokens.map((token) =>
-    draft.hasLedger ? token : { ...token, used: undefined },
-  )
-  const begins =
-    !draft.hasLedger && records.unreadable.length === 0 && earlierHosts(records).length === 0
-  draft.ledger = { ...ledger, hosts, tokens: [...(begins ? tokens : draft.tokens)] }
-  draft.hasLedger ||= begins
+  draft.ledger = { ...ledger, hosts, tokens: [...draft.tokens] }
 }
 
 /** Revokes one host that is gone and has no seat. Returns whether it has found one. */

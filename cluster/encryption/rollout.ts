@@ -13,7 +13,6 @@ import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
 import { mapConcurrently } from '../../runtime/wait.ts'
 import { isStoreOutage } from '../../topology/error.ts'
-import { formatRead, readersOf } from '../../topology/host-format.ts'
 import type { Host, Kind } from '../../topology/model.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
 import { refuse } from '../error.ts'
@@ -41,8 +40,8 @@ const wish = { id: 'encrypt', value: 1 } as const
 
 const watchedKinds: ReadonlySet<Kind> = new Set<Kind>(['hostKey', 'hostAlive', 'zoneMember'])
 
-/** The result of a host's check. `old` is an agent without this feature. */
-export type Answer = Readiness | 'down' | 'old' | { readonly unreachable: string }
+/** The result of a host's check. */
+export type Answer = Readiness | 'down' | { readonly unreachable: string }
 
 /** The part of one member in the rollout. */
 export class Rollout {
@@ -92,11 +91,9 @@ export class Rollout {
     const store = this.#store
     const { host: records } = await withEtcd(host, membership, readRecords)
     const trust = trustOf(this.#member)
-    const current = new Set(readersOf(store, formatRead))
     const ask = async ({ id }: Host): Promise<Answer> => {
       if (id === host.hostId) return readinessOf(host, store)
       if (store.get('hostAlive', id) === undefined) return 'down'
-      if (!current.has(id)) return 'old'
       const address = records.find((record) => record.id === id)?.address
       if (address === undefined) return { unreachable: 'its address is unknown' }
       try {
@@ -104,7 +101,7 @@ export class Rollout {
         return answer.host === id ? answer : { unreachable: `another host has ${address}` }
       } catch (error) {
         if (!(error instanceof ApiError)) throw error
-        return error.code === 'TIMEOUT' ? { unreachable: error.message } : 'old'
+        return { unreachable: error.message }
       }
     }
     const hosts = store.list('host').filter(({ id }) => isAdmitted(store, id))
@@ -162,11 +159,10 @@ export function judge(reader: Reader, answers: ReadonlyMap<Host, Answer>): reado
   const warnings: string[] = []
   const subnets = new Map<string, string>()
   for (const [{ id, name }, answer] of answers) {
-    if (answer === 'old') obstacles.push(`host ${name}: its agent is too old; upgrade it`)
-    else if (answer === 'down') {
+    if (answer === 'down') {
       if (reader.get('hostKey', id)?.mode === 'on') continue
       warnings.push(
-        `host ${name} is down, and follows when it returns. It needs WireGuard and this version. ` +
+        `host ${name} is down, and follows when it returns. It needs WireGuard. ` +
           'After a minute, its containers lose the other hosts until then',
       )
     } else if ('unreachable' in answer)

@@ -48,8 +48,7 @@ export function argumentsOf(plan: EtcdPlan, files: ClusterFiles, minor: number):
     `${member.host}=${peerUrlOf(member.host === hostId ? address : member.address)}`
   const checkMs = plan.corruptionCheckMs ?? limits.corruptionCheckMs
   return [
-    // etcd uses the second value, and agents find the process by the first. Version 0.1.0 does not update the copies
-    // of the TLS files. The final slash makes it replace this process after a rollback.
+    // etcd uses the second value, and agents find the process by the first, including its final slash.
     `--data-dir=${data}/`,
     `--data-dir=${inherited.data}`,
     ...addressArguments(plan),

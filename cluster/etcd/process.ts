@@ -44,7 +44,7 @@ type Start = z.infer<typeof startSchema>
 
 /** The reasons for a restart that can wait for its turn. */
 export interface Outdated {
-  /** The program was replaced, or version 0.1.0 has started it as root. */
+  /** The program was replaced, or is unknown. */
   readonly program: boolean
   /** The process may have connections with a certificate that was revoked later. */
   readonly revocations: boolean
@@ -111,7 +111,7 @@ export class EtcdProcess {
   /** Returns whether etcd is running on a data directory. */
   runsOn(data: string): boolean {
     const { words = [] } = this.#find() ?? {}
-    return words.includes(`--data-dir=${data}`) || words.includes(`--data-dir=${data}/`)
+    return words.includes(`--data-dir=${data}/`)
   }
 
   /** Compares the running process with the installed program and the revocation list on disk. */
@@ -241,13 +241,11 @@ export class EtcdProcess {
     return text === '' && isChild && hasThreads(pid) ? child.spawnargs : text.split('\0')
   }
 
-  /** Returns undefined for a process that version 0.1.0 has started. */
+  /** Returns undefined if an agent has ended between the start of the process and its record. */
   #readStart(): Start | undefined {
     const isStart = (value: unknown): value is Start => startSchema.safeParse(value).success
     const [start] = fromJsonLines(readText(this.#startFile), isStart).values
-    const running = this.#find()
-    const isOwn = running?.words.includes(`--data-dir=${inherited.data}`) === true
-    return isOwn && start?.pid === running?.pid ? start : undefined
+    return start?.pid === this.#find()?.pid ? start : undefined
   }
 }
 

@@ -1,7 +1,7 @@
 /**
  * The restart of an outdated member: for a new program, and to end the connections of a removed host, because etcd
- * checks a certificate only when a connection begins. The voters take turns through a key with a lease. Agents of
- * version 0.1.0 ignore that key, so its holder also checks that the other voters have a quorum.
+ * checks a certificate only when a connection begins. The voters take turns through a key with a lease. Its holder
+ * also checks that the other voters have a quorum, because one of them may be down.
  */
 import { randomBytes } from 'node:crypto'
 import type { Problem } from '../../problems/index.ts'

@@ -35,9 +35,7 @@ export function hostCommands(store: Store, hostId: string, member?: MemberView):
       if (member === undefined) return removeHost(store, host.id, { force })
       const { members, ledger } = member.membership.roster
       const isSeated = members.some((member) => member.host === host.id)
-      const hadKey =
-        isSeated ||
-        (ledger?.hosts.some((candidate) => candidate.id === host.id && candidate.hadKey) ?? true)
+      const hadKey = isSeated || ledger.hosts.some(({ id, hadKey }) => id === host.id && hadKey)
       const { requestAmendment } = await import('../access/amendment.js')
       const tokens: string[] = []
       const expel = async () => {

@@ -6,8 +6,7 @@
  *
  * The agent keeps its replica until the end, so forwarding never sees the restored topology without the running
  * containers, and an interrupted write-back starts again. A host writes the objects of another host only until that
- * host has confirmed its own, or the wait has ended (topology/recovery.ts). This covers hosts whose agent is stopped
- * or of an earlier version.
+ * host has confirmed its own, or the wait has ended (topology/recovery.ts). This covers hosts whose agent is stopped.
  */
 import createDebug from 'debug'
 import {

@@ -45,8 +45,6 @@ export async function setAddress(
   const chosen = (request.address === undefined && held) || choosePlace(host, request.address)
   const place = withAdvertised(chosen, request.advertise ?? membership.advertised)
   const isSame = place.address === membership.address && place.advertised === membership.advertised
-  if (place.advertised !== undefined && membership.roster.ledger === undefined)
-    refuse('upgrade all hosts first; they must support --advertise')
   if (!member.presence.isConfirmed) await requireOnlyMachine(member)
   const peers = await checkPeers(member, place, request.peers)
   if (isSame && membership.isCopy !== true) {

@@ -8,7 +8,6 @@ import { cp } from 'node:fs/promises'
 import { join } from 'node:path'
 import { type Lifetime, poll } from '../../runtime/wait.ts'
 import { importToEtcd } from '../../topology/store/etcd/import.ts'
-import { earlierHosts, ledgerFrom } from '../access/draft.ts'
 import { signRoster, signSuccession } from '../access/signature.ts'
 import type { Backup } from '../backup.ts'
 import { type Authority, ownIdentity, readCredentials } from '../credentials.ts'
@@ -25,15 +24,7 @@ import {
   publicAddressOf,
   tlsFilesOf,
 } from '../membership.ts'
-import {
-  type HostRecord,
-  put,
-  putRoster,
-  readRecords,
-  remove,
-  revoke,
-  writeRecords,
-} from '../registry.ts'
+import { completeRoster, put, putRoster, readRecords, writeRecords } from '../registry.ts'
 import { type Ledger, type Roster, limits as rosterLimits } from '../roster.ts'
 
 const loopback = '127.0.0.1'
@@ -67,17 +58,13 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
   const earlier = Math.max(previous?.generation ?? 0, backup?.generation ?? 0)
   // The time exceeds even those generations that neither this host nor the backup knows.
   const generation = Math.max(Math.floor(Date.now() / 1000), earlier + 1)
-  const revoked = [...new Set([...(backup?.revoked ?? []), ...(previous?.revoked ?? [])])]
-  // No certificate of a replaced authority is valid.
-  const room = origin.replaced === undefined ? rosterLimits.revoked : rosterLimits.revokedOfFormer
-  const listed = new Set(revoked.slice(-room))
   const data = join(files.folder, 'etcd.new')
   const admins = new EtcdAdmins({ ...tlsFilesOf(files), timeouts: 'long' })
   await etcd.stop()
   rmSync(data, { recursive: true, force: true })
   try {
     if (origin.data !== undefined) await cp(origin.data, data, { recursive: true })
-    saveRevocationList(files, [...listed])
+    saveRevocationList(files, revocationsOf(origin).listed)
     const bootstrap = { generation, keepsData: origin.data !== undefined }
     const members = [{ host: hostId, address }]
     await etcd.ensure({ hostId, data, address, listen: loopback, members, bootstrap })
@@ -88,7 +75,7 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
     const others = (backup?.hosts ?? records.host).filter((host) => host.id !== hostId)
     const known = [...(previous?.members ?? []), ...others].map((peer) => peer.address)
     const contacts = [...new Set([...(place.peers ?? []), ...known, ...(previous?.contacts ?? [])])]
-    const ledger = nextLedger(host, origin, { generation, others, revoked })
+    const complete = { ...origin, previous: previous && completeRoster(previous, records) }
     const unsigned: Roster = {
       generation,
       version: 0,
@@ -96,16 +83,12 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
       contacts: contacts
         .filter((contact) => !addressesOf(place).includes(contact))
         .slice(0, rosterLimits.contacts),
-      revoked: [...listed],
-      ledger,
+      revoked: revocationsOf(complete).listed,
+      ledger: nextLedger(host, complete, generation),
     }
     const roster = signRoster(unsigned, authority.key)
-    const ended = origin.replaced === undefined ? [] : records.token
     await writeRecords(client, [
       ...[...others, ownRecord(host, place)].map((record) => put('host', record)),
-      ...[...listed].map(revoke),
-      ...records.revoked.flatMap(({ id }) => (listed.has(id) ? [] : remove('revoked', id))),
-      ...ended.map((token) => remove('token', token.id)),
       ...(backup === undefined ? [] : [put('setting', { id: 'voters', value: backup.voters })]),
       putRoster(roster),
     ])
@@ -137,22 +120,20 @@ export async function startGeneration(
   }
 }
 
-interface Beginning {
-  readonly generation: number
-  readonly others: readonly HostRecord[]
-  readonly revoked: readonly string[]
+/** Returns the revocations that a new generation inherits: all of them, and those that its roster has room for. */
+function revocationsOf({ backup, previous, replaced }: Origin) {
+  const all = [...new Set([...(backup?.revoked ?? []), ...(previous?.revoked ?? [])])]
+  // No certificate of a replaced authority is valid.
+  const room = replaced === undefined ? rosterLimits.revoked : rosterLimits.revokedOfFormer
+  return { all, listed: all.slice(-room) }
 }
 
-/** Returns the ledger of a new generation, or undefined if hosts of release 0.1.0 may remain. */
-function nextLedger(
-  { files }: ClusterDependencies,
-  { place, authority, replaced, previous, backup }: Origin,
-  { generation, others, revoked }: Beginning,
-): Ledger | undefined {
-  const known = previous?.ledger ?? backup?.ledger
-  if (known === undefined && (previous !== undefined || earlierHosts({ host: others }).length > 0))
-    return undefined
-  const base = known ?? ledgerFrom({ host: others, token: [] })
+/** Returns the ledger of a new generation. It continues that of this host, or else that of the backup. */
+function nextLedger({ files }: ClusterDependencies, origin: Origin, generation: number): Ledger {
+  const { place, authority, replaced, previous, backup } = origin
+  const known = [previous?.ledger, backup?.ledger].find((ledger) => ledger?.hosts.length)
+  const base = known ?? { hosts: [], tokens: [], formerAuthorities: [] }
+  const { all: revoked } = revocationsOf(origin)
   const { id, serial } = ownIdentity(files)
   // The founder has used no token.
   const own = {

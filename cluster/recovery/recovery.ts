@@ -3,24 +3,17 @@
 import type { ClusterRequest } from '../../api/cluster.ts'
 import { writeSecretFile } from '../../files/file.ts'
 import { formatProblem } from '../../problems/index.ts'
-import { ledgerFormat } from '../../topology/host-format.ts'
+import { formatRead } from '../../topology/host-format.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { exportText, importText } from '../../topology/store/transfer.ts'
 import { errorMessage } from '../../values/error.ts'
-import { requireLedger } from '../access/amendment.ts'
 import { changeCredentials } from '../access/credential-change.ts'
 import { amendRoster } from '../access/draft.ts'
 import { type Backup, parseBackup } from '../backup.ts'
 import { checkConflicts, createCluster } from '../bootstrap.ts'
 import { checkClock } from '../checks.ts'
-import {
-  type Authority,
-  fingerprintOf,
-  ownIdentity,
-  readAuthority,
-  readCredentials,
-} from '../credentials.ts'
+import { type Authority, fingerprintOf, readAuthority, readCredentials } from '../credentials.ts'
 import { refuse } from '../error.ts'
 import { requireEtcd } from '../etcd/binary.ts'
 import { type ClusterDependencies, issueOwn, type Report } from '../host.ts'
@@ -73,7 +66,7 @@ export async function restore(
 function authorityFor({ host, membership }: Member, { authority }: Backup): Authority | undefined {
   const fingerprint = fingerprintOf(authority.certificate)
   if (fingerprint === fingerprintOf(readCredentials(host.files).ca)) return authority
-  if (membership.roster.ledger?.formerAuthorities.includes(fingerprint) !== true)
+  if (!membership.roster.ledger.formerAuthorities.includes(fingerprint))
     refuse('the backup is from another cluster; run midonet cluster leave first')
   return readAuthority(host.files)
 }
@@ -118,10 +111,10 @@ export async function recover(member: Member, report: Report): Promise<void> {
     const silent = standing === undefined ? voter : `the etcd of ${voter}`
     report(`warning: ${silent} did not answer; changes that only it has are not kept`)
   }
-  const { files } = member.host
+  const { files, hostId } = member.host
   const isFollowed =
     readAuthority(files) !== undefined ||
-    (member.membership.roster.ledger !== undefined && !ownIdentity(files).noVote)
+    member.membership.roster.ledger.hosts.some(({ id, noVote }) => id === hostId && !noVote)
   await continueAlone(member)
   report(
     isFollowed
@@ -161,7 +154,6 @@ async function revokeUnlisted(member: Member, store: Store): Promise<readonly st
   const { host } = member
   await store.check(() => {})
   return amendRoster(member, (draft) => {
-    requireLedger(draft, 'a rotation')
     // Only the hosts that `midonet host list` shows keep their access.
     const nameOf = (id: string) =>
       store.get('removedHost', id) === undefined ? store.get('host', id)?.name : undefined
@@ -187,10 +179,10 @@ function fromReplica({ host, membership: { roster }, store }: Member): Content {
   const { generation, members, revoked, ledger } = roster
   // The records make the controller notify the former voters, which may return with a quorum of their own.
   const hosts = members.flatMap(({ host: id, address }): HostRecord | [] => {
-    const serial = ledger?.hosts.find((host) => host.id === id)?.serial
+    const serial = ledger.hosts.find((host) => host.id === id)?.serial
     const name = store.get('host', id)?.name ?? id
     if (serial === undefined) return []
-    return { id, name, address, serial, state: 'member', sinceMs: Date.now(), format: ledgerFormat }
+    return { id, name, address, serial, state: 'member', sinceMs: Date.now(), format: formatRead }
   })
   const voters = members.length > 4 ? 5 : 3
   return { generation, voters, hosts, revoked, ledger, topology: exportText(store) }

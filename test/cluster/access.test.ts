@@ -41,7 +41,7 @@ test('a signature covers every field of a roster, and survives another order of 
     { members: roster.members.map((member) => ({ ...member, address: '192.0.2.2' })) },
     { contacts: ['192.0.2.2'] },
     { revoked: [] },
-    { ledger: undefined },
+    { ledger: { hosts: [], tokens: [], formerAuthorities: [] } },
     {
       ledger: { hosts: [{ id: host, serial: '5'.repeat(32) }], tokens: [], formerAuthorities: [] },
     },

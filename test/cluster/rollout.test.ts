@@ -107,8 +107,8 @@ test('an obstacle on any host stops the rollout, and a host that is down does no
     decide(ready, 'down', { unreachable: 'no response' }).join('\n'),
     /h2 is down.*\n.*h3 could not/,
   )
-  t.throws(() => decide(ready, 'old', { ...ready, obstacles: ['no WireGuard'] }), {
-    message: /nothing was changed:\n {2}host h2: .*upgrade it\n {2}host h3: no WireGuard$/,
+  t.throws(() => decide(ready, 'down', { ...ready, obstacles: ['no WireGuard'] }), {
+    message: /nothing was changed:\n {2}host h3: no WireGuard$/,
   })
   t.throws(() => decide(ready, { ...ready, subnet: '10.200.0.0/20' }), {
     message: /subnets differ/,

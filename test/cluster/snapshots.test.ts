@@ -5,6 +5,7 @@ import { dirname, join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { clusterIdOf, SnapshotHistory } from '../../cluster/snapshots.ts'
 import { createAuthority } from '../../cluster/x509.ts'
+import { migrateSnapshots } from '../../migrations/cluster-snapshots.ts'
 
 const hourMs = 3_600_000
 const yearMs = 365 * 24 * hourMs
@@ -100,7 +101,7 @@ test('each cluster has its own snapshots, and those of three former clusters sta
   for (const cluster of clusters.slice(1)) t.is(voter.paths(cluster).length, 2)
 })
 
-test('the snapshots of version 0.1.0 stay in place, and count for the cluster of their authority', async (t) => {
+test('the snapshots of version 0.1.0 move to the cluster of their authority, and other files stay', async (t) => {
   const voter = startVoter(t)
   const write = (name: string, content: object) => {
     writeFileSync(join(voter.root, name), JSON.stringify(content))
@@ -108,12 +109,15 @@ test('the snapshots of version 0.1.0 stay in place, and count for the cluster of
   }
   const [current, former] = [await createAuthority(), await createAuthority()]
   const cluster = clusterIdOf(current.certificate)
-  const ours = write('2025-12-31T233000.000Z.json', { authority: current })
+  write('2025-12-31T233000.000Z.json', { authority: current })
+  write('2025-12-31T235000.000Z.json', { authority: former })
+  const ours = join(voter.root, cluster, '000000-2025-12-31T233000.000Z.json')
   const others = [
-    write('2025-12-31T235000.000Z.json', { authority: former }),
+    join(voter.root, clusterIdOf(former.certificate), '000000-2025-12-31T235000.000Z.json'),
     write('2025-12-31T235500.000Z.json', { damaged: true }),
     write('copy.json', { authority: current }),
   ]
+  for (let times = 0; times < 2; times++) migrateSnapshots(voter.root)
   t.is(voter.history.last(cluster)?.path, ours)
   t.false(voter.history.isDue(cluster, hourMs))
   voter.run(2, cluster)
