@@ -8,6 +8,7 @@ import { version } from '../core/version.ts'
 import { hasWireGuard } from '../datapath/linux/wireguard.ts'
 import { writeSecretFile } from '../files/file.ts'
 import { retry } from '../runtime/wait.ts'
+import { formatRead, hostsBefore } from '../topology/host-format.ts'
 import { awaitOtherHosts } from '../topology/recovery.ts'
 import type { Draft, Store } from '../topology/store/store.ts'
 import { hasCode } from '../values/error.ts'
@@ -30,6 +31,7 @@ import { type ClusterDependencies, issueOwn, type Report } from './host.ts'
 import { openHostStore } from './host-store.ts'
 import type { ClusterMembership, Place } from './membership.ts'
 import { moveIn, using } from './move.ts'
+import { refuseOutdated } from './outdated.ts'
 import { callAny, callHost, orNothing, protocolVersion, requestedPlace } from './protocol.ts'
 import { createGeneration, startGeneration } from './recovery/generation.ts'
 import { ports, voterAddresses } from './roster.ts'
@@ -130,6 +132,7 @@ export async function joinCluster(
     await using(
       openHostStore(withCluster(host.settings, membership), undefined),
       async (cluster) => {
+        refuseOutdated(hostsBefore(cluster, formatRead))
         await checkConflicts(cluster, own, host.hostId)
         if (encrypts) await checkWireGuard(host, cluster)
         await checkTunnelPort(host, cluster, encrypts, report)
@@ -213,6 +216,8 @@ export function greet(
       refuse(
         `version ${version} cannot join a cluster of version ${hello.version}; upgrade the older one`,
       )
+    // The store shows all agents, but only after an admission, whose withdrawal restarts the voters' etcd.
+    if (/^0\.[12]\./.test(hello.version)) refuseOutdated([voter])
     checkClock(hello.nowMs)
     report(`checked the identity, the version and the clock of the cluster at ${voter}`)
     return { ca: hello.ca, voter }

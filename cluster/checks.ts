@@ -133,10 +133,14 @@ export async function withPorts<T>(address: string, work: () => Promise<T>): Pro
 }
 
 /** Returns the local address of a connection to a port, or undefined if it fails. */
-export async function sourceFor(address: string, port: number): Promise<string | undefined> {
+export async function sourceFor(
+  address: string,
+  port: number,
+  withinMs: number = limits.connectMs,
+): Promise<string | undefined> {
   const socket = connect({ host: address, port }).on('error', () => {})
   try {
-    await once(socket, 'connect', { signal: AbortSignal.timeout(limits.connectMs) })
+    await once(socket, 'connect', { signal: AbortSignal.timeout(withinMs) })
     return canonicalAddress(socket.localAddress ?? '')
   } catch {
     return undefined

@@ -92,13 +92,18 @@ export class Cluster implements ClusterSource {
     return this.#member && withCluster(this.#host.settings, this.#member.membership).store
   }
 
-  /** Starts the member. Returns the settings with those of the cluster, which may just have got a new address. */
+  /**
+   * Starts the member. Returns the settings with those of the cluster, which may just have got a new address.
+   * @throws ApiError beside an outdated agent, before anything is changed
+   */
   async start(deletionGuard: DeletionGuard): Promise<Settings> {
     const { settings, files, etcd } = this.#host
     const membership = readMembership(files)
     // An interrupted `init` may have left its etcd running.
     if (membership === undefined) await etcd.stop()
     else {
+      const { checkOtherAgents } = await import('./outdated.js')
+      await checkOtherAgents({ host: this.#host, membership })
       const { Member } = await import('./member.js')
       this.#member = new Member(this.#scope, this.#host, membership, deletionGuard)
       await this.#member.start()

@@ -91,7 +91,7 @@ export async function issueOwn(
 }
 
 /** Returns what a member presents to other agents, and whom it trusts. */
-export function trustOf({ host, membership }: MemberView): Trust {
+export function trustOf({ host, membership }: Pick<MemberView, 'host' | 'membership'>): Trust {
   return { ...readCredentials(host.files), revoked: membership.roster.revoked }
 }
 
