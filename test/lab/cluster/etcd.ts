@@ -26,6 +26,8 @@ export interface VoterOptions {
   readonly program?: string
   /** The default is the etcd of this machine. */
   readonly etcd?: string
+  /** Runs on each machine before its agent starts. */
+  readonly prepare?: (host: Engine, index: number) => void
 }
 
 /** Returns the etcd that the packages bundle. */
@@ -50,7 +52,7 @@ export async function startVoters(
 export async function startSingleHosts(
   t: ExecutionContext,
   count: number,
-  { periods = {}, program, etcd }: VoterOptions = {},
+  { periods = {}, program, etcd, prepare }: VoterOptions = {},
 ): Promise<(number: number) => Engine> {
   t.timeout(600_000)
   makeCore(1500)
@@ -72,6 +74,7 @@ export async function startSingleHosts(
     )
     joinUnderlay(String(host.pid), index)
     if (etcd !== undefined) installProgram(host, etcd)
+    prepare?.(host, index)
     await host.startAgent('077', settings, program)
   }
   await Promise.all(hosts.map(start))

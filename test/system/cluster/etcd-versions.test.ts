@@ -1,15 +1,13 @@
-/** Changes of etcd's version, and the etcd of version 0.1.0, which runs as root. */
-import { readFileSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+/** Changes of etcd's version, and of its program in an upgrade from the latest release. */
 import test from 'ava'
 import { readStoredCluster } from '../../../cluster/etcd/database.ts'
+import { latestRelease } from '../../compat/releases.ts'
 import { releasedProgram } from '../../downloads/catalog.ts'
 import { must, mustType, obey } from '../../lab/cluster/commands.ts'
 import { killServices } from '../../lab/cluster/docker-hosts.ts'
 import {
   assertUnprivileged,
   bundledEtcd,
-  clusterDir,
   dataOf,
   etcdPid,
   installProgram,
@@ -22,16 +20,12 @@ import { clusterOf, problemsOf, settle, waitForProblem } from '../../lab/cluster
 import type { Engine } from '../../lab/engine.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-const release = () => releasedProgram('ff1e547d')
-/** The programs of Debian 12 and of version 0.1.0. */
+/** The program of Debian 12. */
 const etcd34 = '/usr/bin/etcd'
-const etcd3516 = () => join(dirname(release()), '../libexec', process.arch, 'etcd')
 
 const versionOf = async (host: Engine) =>
   (await clusterOf(host))?.hosts.find(({ isLocal }) => isLocal)?.etcdVersion ?? ''
 const storedOf = (host: Engine) => readStoredCluster(outer(host, dataOf(host)))
-const userOf = async (host: Engine) =>
-  (await host.run('ps', '-o', 'uid=', await etcdPid(host))).stdout.trim()
 
 test.serial(
   'a skipped version and a downgrade are not attempted, and their remedies work',
@@ -69,52 +63,31 @@ test.serial(
   },
 )
 
-test.serial(
-  'a cluster of 0.1.0 drops its privileges, rolls back, and gets its learners repaired',
-  async (t) => {
-    const at = await startVoters(t, 3, { program: release() })
-    const [one, voters] = [at(1), [1, 2, 3].map(at)]
-    const switchTo = async (host: Engine, program?: string) => {
-      await host.stopAgent()
-      await host.startAgent('077', undefined, program)
-    }
-    const crl = () => readFileSync(outer(one, `${clusterDir}/revoked.crl`), 'latin1')
-    t.regex(crl(), /^-----BEGIN/)
-    for (const host of voters) installProgram(host, etcd3516())
-    const root = await etcdPid(one)
-    await killServices(at(3))
-    await switchTo(one)
-    t.regex(await waitForProblem(one, 'cluster-restart-pending'), /h3 is down/)
-    t.is(await etcdPid(one), root)
-    t.notRegex(crl(), /BEGIN/)
-    await at(3).startAgent('077', undefined, release())
-    await eventually(t, () => userOf(one), /^[1-9]/)
-    await settle(one, 3, 3)
+test.serial('the voters of an upgraded cluster restart their etcd in turn', async (t) => {
+  const at = await startVoters(t, 3, { program: releasedProgram(latestRelease) })
+  const [one, voters] = [at(1), [1, 2, 3].map(at)]
+  const before = await Promise.all(voters.map(etcdPid))
+  // The release brings its own etcd, so the installed one is another program.
+  for (const host of voters) installProgram(host, bundledEtcd())
+  await killServices(at(3))
+  await one.stopAgent()
+  await one.startAgent('077')
+  t.regex(await waitForProblem(one, 'cluster-restart-pending'), /h3 is down/)
+  t.deepEqual(await Promise.all([one, at(2)].map(etcdPid)), before.slice(0, 2))
 
-    await switchTo(one, release())
-    await eventually(t, () => userOf(one), '0')
-    await settle(one, 3, 3)
-    t.is(await mustType(one, 'pgrep -c -f "^[^ ]*/etcd --data-dir"'), '1')
-
-    const upgrade = async () => {
-      await Promise.all(voters.map((host) => switchTo(host)))
-      for (const host of voters) await waitFor('the user', () => userOf(host), /^[1-9]/, 90_000)
-    }
-    t.true(await keepsMajority(one, upgrade))
-    await settle(one, 3, 3)
-    for (const host of voters) await assertUnprivileged(t, host)
-
-    t.is(storedOf(one)?.learners.length, 2)
-    installVersionOnly(one, '3.6.5')
-    t.regex(await waitForProblem(one, 'cluster-etcd-version-held'), /as learners; install 3\.5\.26/)
-    for (const host of voters) installProgram(host, bundledEtcd())
-    for (const host of voters) {
-      await eventually(t, () => versionOf(host), /^3\.5\.(2[6-9]|[3-9]\d)/, 90_000)
-      await eventually(t, () => storedOf(host)?.learners.length, 0)
-    }
-    for (const host of voters) await eventually(t, () => problemsOf(host), {})
-  },
-)
+  await at(3).startAgent('077')
+  await at(2).stopAgent()
+  await at(2).startAgent('077')
+  for (const [index, host] of voters.entries()) {
+    const isNew = (pid: string) => pid !== '' && pid !== before[index]
+    await eventually(t, () => etcdPid(host), isNew, 90_000)
+  }
+  await settle(one, 3, 3)
+  for (const host of voters) {
+    await assertUnprivileged(t, host)
+    await eventually(t, () => problemsOf(host), {})
+  }
+})
 
 test.serial('three voters go from 3.4 to 3.5 at once, and back through a restore', async (t) => {
   const voters = [1, 2, 3].map(await startVoters(t, 3))
