@@ -2,9 +2,9 @@
  * The migration of a managed cluster without a ledger. Version 0.1.0 keeps its hosts, tokens and revocations only as
  * records in etcd, and so do 0.2.0 and 0.3.0 while their cluster lists a host of 0.1.0.
  *
- * The records are unreadable without a quorum, so there are two steps. A roster gets an empty ledger when it is decoded.
- * The first voter that changes the roster fills that ledger, in one transaction. Any member can write records, so they
- * never count again: a filled ledger always lists a voter.
+ * The records are unreadable without a quorum, so there are two steps. A roster gets an empty ledger when it is
+ * decoded. The first voter that changes the roster fills that ledger, in one transaction. Any member can write
+ * records, so they never count again: a filled ledger always lists a voter.
  */
 import { z } from 'zod'
 

@@ -8,8 +8,8 @@ const fileName = /^\d{4}-\d\d-\d\dT\d{6}\.\d{3}Z\.json$/
 const backupSchema = z.object({ authority: z.object({ certificate: z.string() }) })
 
 /**
- * Moves each snapshot into the folder of its cluster, with the number 0. Each move is atomic, so the next call continues
- * after an interruption. A damaged file stays where it is.
+ * Moves each snapshot into the folder of its cluster, with the number 0. Each move is atomic, so the next call
+ * continues after an interruption. A damaged file stays where it is.
  */
 export function migrateSnapshots(root: string): void {
   if (statSync(root, { throwIfNoEntry: false }) === undefined) return
