@@ -8,6 +8,7 @@ import { version } from '../core/version.ts'
 import { hasWireGuard } from '../datapath/linux/wireguard.ts'
 import { writeSecretFile } from '../files/file.ts'
 import { retry } from '../runtime/wait.ts'
+import { formatRead, hostsBefore } from '../topology/host-format.ts'
 import { awaitOtherHosts } from '../topology/recovery.ts'
 import type { Draft, Store } from '../topology/store/store.ts'
 import { hasCode } from '../values/error.ts'
@@ -30,6 +31,7 @@ import { type ClusterDependencies, issueOwn, type Report } from './host.ts'
 import { openHostStore } from './host-store.ts'
 import type { ClusterMembership, Place } from './membership.ts'
 import { moveIn, using } from './move.ts'
+import { refuseOutdated } from './outdated.ts'
 import { callAny, callHost, orNothing, protocolVersion, requestedPlace } from './protocol.ts'
 import { createGeneration, startGeneration } from './recovery/generation.ts'
 import { ports, voterAddresses } from './roster.ts'
@@ -93,11 +95,9 @@ export async function joinCluster(
   report: Report,
 ): Promise<void> {
   checkSettings(host)
-  const { ca, voter, hasLedger } = await greet(host, token, report)
+  const { ca, voter } = await greet(host, token, report)
   const chosen = choosePlace(host, options.address, await sourceFor(voter, ports.service))
   const place = withAdvertised(chosen, options.advertise)
-  if (place.advertised !== undefined && !hasLedger)
-    refuse('upgrade the hosts of the cluster first; they must support --advertise')
   const key = newKey()
   const request = {
     token: { id: token.id, secret: token.secret },
@@ -132,6 +132,7 @@ export async function joinCluster(
     await using(
       openHostStore(withCluster(host.settings, membership), undefined),
       async (cluster) => {
+        refuseOutdated(hostsBefore(cluster, formatRead))
         await checkConflicts(cluster, own, host.hostId)
         if (encrypts) await checkWireGuard(host, cluster)
         await checkTunnelPort(host, cluster, encrypts, report)
@@ -196,7 +197,7 @@ export function greet(
   host: ClusterDependencies,
   token: Token,
   report: Report,
-): Promise<{ ca: string; voter: string; hasLedger: boolean }> {
+): Promise<{ ca: string; voter: string }> {
   const others = token.addresses.filter((address) => findPlace(host, address) === undefined)
   if (others.length === 0)
     refuse(
@@ -215,9 +216,11 @@ export function greet(
       refuse(
         `version ${version} cannot join a cluster of version ${hello.version}; upgrade the older one`,
       )
+    // The store shows all agents, but only after an admission, whose withdrawal restarts the voters' etcd.
+    if (/^0\.[12]\./.test(hello.version)) refuseOutdated([voter])
     checkClock(hello.nowMs)
     report(`checked the identity, the version and the clock of the cluster at ${voter}`)
-    return { ca: hello.ca, voter, hasLedger: hello.hasLedger === true }
+    return { ca: hello.ca, voter }
   }).catch(
     explain(
       'cannot reach the cluster',
