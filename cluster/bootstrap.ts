@@ -8,7 +8,7 @@ import { version } from '../core/version.ts'
 import { hasWireGuard } from '../datapath/linux/wireguard.ts'
 import { writeSecretFile } from '../files/file.ts'
 import { retry } from '../runtime/wait.ts'
-import { formatRead, hostsBefore } from '../topology/host-format.ts'
+import { oldestPeer, outdatedHosts } from '../topology/host-format.ts'
 import { awaitOtherHosts } from '../topology/recovery.ts'
 import type { Draft, Store } from '../topology/store/store.ts'
 import { hasCode } from '../values/error.ts'
@@ -132,7 +132,7 @@ export async function joinCluster(
     await using(
       openHostStore(withCluster(host.settings, membership), undefined),
       async (cluster) => {
-        refuseOutdated(hostsBefore(cluster, formatRead))
+        refuseOutdated(outdatedHosts(cluster, oldestPeer.format).map(({ name }) => name))
         await checkConflicts(cluster, own, host.hostId)
         if (encrypts) await checkWireGuard(host, cluster)
         await checkTunnelPort(host, cluster, encrypts, report)

@@ -1,9 +1,10 @@
 /**
- * The refusal of agents that do not read the current format. A member calls the other agents instead of reading the
+ * The refusal of agents that are older than the latest release. A member calls the other agents instead of reading the
  * store, because it must know before it starts its etcd or migrates a file.
  */
+import { formatProblem } from '../problems/index.ts'
 import { StoreError } from '../topology/error.ts'
-import { formatRead } from '../topology/host-format.ts'
+import { oldestPeer } from '../topology/host-format.ts'
 import { sourceFor } from './checks.ts'
 import { refuse } from './error.ts'
 import { type MemberView, trustOf, withEtcd } from './host.ts'
@@ -21,8 +22,11 @@ type Starting = Pick<MemberView, 'host' | 'membership'>
 export function refuseOutdated(names: readonly string[]): void {
   if (names.length === 0) return
   refuse(
-    `an agent older than version 0.3.0 is running on ${names.toSorted().join(', ')}, so nothing was changed; ` +
-      'upgrade every host to 0.3.0 first, or stop all older agents',
+    formatProblem({
+      code: 'agent-unsupported',
+      hosts: names.toSorted(),
+      version: oldestPeer.version,
+    }),
   )
 }
 
@@ -38,7 +42,7 @@ export async function checkOtherAgents(member: Starting): Promise<void> {
     if ((await sourceFor(address, ports.service, connectMs)) === undefined) return []
     const response = await orNothing(callHost(address, 'candidate', {}, trustOf(member)))
     if (response === undefined || response.host === host.hostId) return []
-    return (response.format ?? 0) < formatRead ? [{ id: response.host, address }] : []
+    return (response.format ?? 0) < oldestPeer.format ? [{ id: response.host, address }] : []
   }
   const outdated = (await Promise.all([...addresses].map(ask))).flat()
   if (outdated.length === 0) return

@@ -66,8 +66,6 @@ export const dockerProblems = {
       : `did you mean ${p.meant}?`),
   'label-invalid': (p: Container & Failure) =>
     `container ${p.container}: all traffic is blocked, because its filters cannot be applied: ${p.reason}`,
-  'label-not-applied': (p: Container & Failure) =>
-    `container ${p.container} runs without the policy in its labels: ${p.reason}`,
   'label-from-image': (p: Label) =>
     `container ${p.container}: ${p.label === groupsLabel ? 'all traffic is blocked' : 'a label is ignored'} because ` +
     `its image sets ${p.label}, which only the user may set; ${ownLabel}`,

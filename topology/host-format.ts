@@ -29,12 +29,3 @@ export function outdatedHosts(
     return { id, name: reader.get('host', id)?.name ?? id }
   })
 }
-
-/** The format whose agents keep the ledger of a cluster. */
-export const ledgerFormat = 8
-
-/** Returns the ids of the hosts whose running agents can read a format. */
-export function readersOf(reader: Reader, format: number): readonly string[] {
-  const outdated = new Set(outdatedHosts(reader, format).map(({ id }) => id))
-  return reader.list('hostAlive').flatMap(({ id }) => (outdated.has(id) ? [] : id))
-}

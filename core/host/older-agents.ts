@@ -6,8 +6,8 @@ import { StoreError } from '../../topology/error.ts'
 import { oldestPeer, outdatedHosts } from '../../topology/host-format.ts'
 import type { Store } from '../../topology/store/store.ts'
 
-/** The store lists a stopped agent until its lease expires, which takes ten seconds. */
-const limits = { expiryMs: 13_000 } as const
+/** The store lists a stopped agent until its lease expires. That takes ten seconds, which an election restarts. */
+const limits = { expiryMs: 22_000 } as const
 
 /** The dependencies of `rejectOlderAgents`. */
 export interface OlderAgentsDependencies {

@@ -1,8 +1,8 @@
 /** The splitting of `midonet run --service`, compared with that of `sh`. */
 import { execFileSync } from 'node:child_process'
 import test from 'ava'
-import fc from 'fast-check'
 import { parseServices } from '../../cli/midonet/run/invocation.ts'
+import fc from '../fast-check.ts'
 
 /** Returns the words after the image. */
 async function split(text: string): Promise<readonly string[] | undefined> {
@@ -40,7 +40,7 @@ test('any mix of quotes and escapes is split as by sh', async (t) => {
     textOf(...'a#$`"\\ \n').map((text) => `'${text}'`),
     textOf(..."a#' \n", ...escapes).map((text) => `"${text}"`),
   )
-  const texts = fc.sample(fc.array(part, { maxLength: 6 }), { numRuns: 300, seed: 1 })
+  const texts = fc.sample(fc.array(part, { maxLength: 6 }), { numRuns: 300 })
   // A line after a comment would be another command.
   for (const text of texts.map((parts) => parts.join('')).filter((text) => !/#.*\n/.test(text)))
     t.deepEqual(await split(text), splitInShell(text), text)

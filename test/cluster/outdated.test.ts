@@ -15,23 +15,25 @@ import { createAuthority, issue } from '../../cluster/x509.ts'
 import { readSettings } from '../../core/settings.ts'
 import type { MonitoredLinks } from '../../datapath/link.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
-import { formatRead } from '../../topology/host-format.ts'
+import { formatRead, oldestPeer } from '../../topology/host-format.ts'
 import { FakeDocker } from '../driver/fake-docker.ts'
+import { fixture } from '../fixture.ts'
 import { scopeOf } from '../runtime/scope.ts'
 
-const authority = await createAuthority()
+const authorityOf = fixture(createAuthority)
 const links = {
   list: () => [],
   addresses: () => [],
   addresses6: () => [],
 } as unknown as MonitoredLinks
-const remedy = /upgrade every host to 0\.3\.0 first, or stop all older agents$/
+const remedy = /upgrade all hosts to 0\.3\.0 first, or stop all older agents$/
 // The port is fixed, so each process has addresses of its own.
 const addressOf = (index: number) =>
   `127.${1 + 16 * index + ((process.pid >> 16) & 15)}.${(process.pid >> 8) & 255}.${process.pid & 255}`
 const idOf = (index: number) => `0000000${index}-0000-0000-0000-000000000000`
 
 async function credentialsOf(index: number) {
+  const authority = await authorityOf()
   const key = newKey()
   const subject = { host: idOf(index), addresses: [addressOf(index)], publicKey: publicKeyOf(key) }
   return { ca: authority.certificate, key, cert: await issue(authority, subject, 3_600_000) }
@@ -61,7 +63,7 @@ async function writeMember(t: ExecutionContext) {
   const membership = { format: 1, ...place, encrypts: false, roster, replicated: 1 }
   const snapshot = join(files.snapshots, '2026-01-01T000000.000Z.json')
   fs.mkdirSync(files.snapshots, { recursive: true })
-  fs.writeFileSync(snapshot, JSON.stringify({ authority }))
+  fs.writeFileSync(snapshot, JSON.stringify({ authority: await authorityOf() }))
   fs.writeFileSync(files.membership, JSON.stringify(membership))
   fs.writeFileSync(files.ca, ca)
   fs.writeFileSync(files.certificate, cert)
@@ -78,7 +80,7 @@ function contentOf(dir: string): readonly string[] {
 
 test.serial('a member refuses to start beside older agents, and changes no file', async (t) => {
   const { dir } = await writeMember(t)
-  await serveFormat(t, 1, formatRead)
+  await serveFormat(t, 1, oldestPeer.format)
   await serveFormat(t, 2, 8)
   await serveFormat(t, 3, undefined)
   await serveFormat(t, 4, 8)
@@ -87,13 +89,13 @@ test.serial('a member refuses to start beside older agents, and changes no file'
   const host = { settings, timers: {}, links, hostId: idOf(0), client: new FakeDocker().client }
   const cluster = new Cluster(scopeOf(t), { ...host, restart: () => t.fail() })
   const { message } = await t.throwsAsync(cluster.start(new DeletionGuard()), { message: remedy })
-  t.true(message.includes(` on ${[2, 3, 4].map(addressOf).sort().join(', ')}, so`), message)
+  t.true(message.includes(` on ${[2, 3, 4].map(addressOf).sort().join(', ')} is older`), message)
   t.deepEqual(contentOf(dir), before)
 })
 
 test.serial('hosts that are down or current do not prevent a start', async (t) => {
   const { files } = await writeMember(t)
-  await serveFormat(t, 1, formatRead)
+  await serveFormat(t, 1, oldestPeer.format)
   await serveFormat(t, 4, formatRead + 1)
   const member = { host: { files, hostId: idOf(0) }, membership: readMembership(files) }
   await t.notThrowsAsync(checkOtherAgents(member as Parameters<typeof checkOtherAgents>[0]))

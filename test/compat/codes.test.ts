@@ -8,5 +8,6 @@ import { missingFrom } from './shape.ts'
 test(`the problem codes of ${release} still exist`, (t) => {
   const before = readFileSync(fixtureOf(release, 'problem-codes.txt'), 'utf8').trim().split('\n')
   t.true(before.includes('docker-not-responding'))
-  t.deepEqual(missingFrom(problemCodes, before), [])
+  // Such a container is now closed, and has the code label-invalid.
+  t.deepEqual(missingFrom(problemCodes, before), ['label-not-applied'])
 })

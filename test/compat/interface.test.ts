@@ -79,7 +79,7 @@ test(`the settings of ${release} still exist and have the same defaults`, (t) =>
 })
 
 test(`each page of the help of ${release} is compared`, (t) => {
-  const asked = [...before.matchAll(/^\$ midonet (.*) --help$/gm)].map(([, command]) => command)
+  const asked = Array.from(before.matchAll(/^\$ midonet (.*) --help$/gm), ([, command]) => command)
   const pages = new Map(pagesOf(before))
   t.deepEqual([...pages.keys()], asked)
   const samples = [

@@ -49,8 +49,12 @@ function settingsTable(): string {
   return table(
     ['Variable', 'Key in the file', 'Default', 'Description'],
     // The setting is accepted only so that the files of version 0.1.0 stay valid.
-    describeSettings()
-      .map(([name, description, value, key]) => [code(name), code(key), code(value), description]),
+    describeSettings().map(([name, description, value, key]) => [
+      code(name),
+      code(key),
+      code(value),
+      description,
+    ]),
   )
 }
 

@@ -6,15 +6,9 @@ import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import test, { type ExecutionContext } from 'ava'
 import { signRoster, signSuccession } from '../../../cluster/access/signature.ts'
-import {
-  type Credentials,
-  digestOf,
-  newKey,
-  publicKeyOf,
-  serialOf,
-} from '../../../cluster/credentials.ts'
+import { type Credentials, digestOf, newKey, publicKeyOf } from '../../../cluster/credentials.ts'
 import { callHost } from '../../../cluster/protocol.ts'
-import { put, putRoster, readRecords, remove } from '../../../cluster/registry.ts'
+import { put, putRoster, readRecords } from '../../../cluster/registry.ts'
 import { formatToken, parseToken } from '../../../cluster/token.ts'
 import { createAuthority, issue } from '../../../cluster/x509.ts'
 import { EtcdClient } from '../../../topology/store/etcd/client.ts'
@@ -153,11 +147,8 @@ test.serial(
     const etcd = etcdAt(t, h1, credentials)
     const before = await readRecords(etcd)
     const planted = { ...parseToken(shared), id: 'abcdef', secret: 'f'.repeat(32) }
-    const plant = put('token', {
-      id: planted.id,
-      digest: digestOf(planted.secret),
-      expiresMs: Date.now() + 1e7,
-    })
+    const record = { id: planted.id, digest: digestOf(planted.secret), expiresMs: Date.now() + 1e7 }
+    const plant = { put: `/midonet-cluster/token/${planted.id}`, value: JSON.stringify(record) }
     const claims = before.host.map((host) => put('host', { ...host, noVote: false }))
     await etcd.txn([], [plant, ...claims])
     await t.throwsAsync(joinWith(formatToken(planted), h1), { message: /is unknown/ })
@@ -170,9 +161,7 @@ test.serial(
     t.notRegex(output, /rotate/)
     // Its connection may still be open, and it puts back the records from before the removal.
     const stale = before.roster.map((entry) => putRoster(entry.roster))
-    await etcd
-      .txn([], [...stale, remove('revoked', serialOf(credentials.key))])
-      .catch(() => undefined)
+    await etcd.txn([], stale).catch(() => undefined)
     await eventually(t, () => canRead(etcd), false, slowMs)
     await waitForHealth([h1, h2], 1)
     t.false(await canRead(etcd))

@@ -77,6 +77,7 @@ export const jobs: readonly Job[] = [
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
   },
   { files: ['system/cluster/one-voter'], shards: ['faults'] },
+  { files: ['system/cluster/released-cluster'], shards: ['install'], needs: ['bundled-etcd'] },
   { files: ['system/cluster/slow-recovery'], shards: ['faults'] },
   { files: ['system/cluster/three-voters'], shards: ['faults'], needs: ['bundled-etcd'] },
   {

@@ -1,7 +1,7 @@
 /** The etcd of a cluster with one voter: its privileges, its files and its restarts. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
-import { put, revoke } from '../../../cluster/registry.ts'
+import { put } from '../../../cluster/registry.ts'
 import { block, must, mustType, obey } from '../../lab/cluster/commands.ts'
 import { killServices, startMachines } from '../../lab/cluster/docker-hosts.ts'
 import {
@@ -121,7 +121,6 @@ test.serial(
     await own.txn([], [put('host', { ...joining, sinceMs: Date.now() })])
     await must(one, 'host', 'remove', '--force', 'h2')
     await eventually(t, () => canWrite(connectAs(t, at(2), 1)), false)
-    await own.txn([], [revoke('5'.repeat(32))])
     // Only the files know of the pending restart now.
     await one.stopAgent('KILL')
     await one.startAgent()
