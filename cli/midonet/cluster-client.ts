@@ -60,7 +60,7 @@ async function changeOnce(request: ClusterRequest, before: ClusterStatus): Promi
 async function waitForHosts(): Promise<void> {
   progress('waiting for the other hosts to write their containers back')
   for (const endMs = performance.now() + limits.writeBackMs; ; await sleep(5 * limits.pollMs)) {
-    const { problemDetails = [] } = await withAgent({}, readLocalStatus)
+    const { problemDetails } = await withAgent({}, readLocalStatus)
     const problem = problemDetails.find(({ code }) => /^(store|etcd)-/.test(code))
     if (problem === undefined) return
     if (performance.now() > endMs) return progress(`warning: ${problem.message}`)

@@ -103,7 +103,7 @@ test.serial('hosts that are down or current do not prevent a start', async (t) =
 
 test.serial('a host does not send its token to an older voter', async (t) => {
   let version = ''
-  const { certificate: ca } = authority
+  const { certificate: ca } = await authorityOf()
   await serve(t, 1, { hello: async () => ({ protocol: 1, version, nowMs: Date.now(), ca }) })
   const token = newToken([addressOf(1)], fingerprintOf(ca))
   const join = () => greet({ links } as unknown as ClusterDependencies, token, () => {})
