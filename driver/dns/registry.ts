@@ -117,7 +117,8 @@ export function affectsNames({ store, host }: HostContext, change: Change): bool
       (network) => (network.host ?? host) === host,
     )
   }
-  if (kind === 'addressGroup') return before === undefined
+  // The first other host needs the names and services of all containers.
+  if (kind === 'addressGroup' || kind === 'host') return before === undefined
   if (kind === 'endpoint')
     return value === undefined
       ? before !== undefined && isNear(before)

@@ -2,7 +2,7 @@
 
 import test, { type ExecutionContext } from 'ava'
 import { readListed } from '../../driver/container/record.ts'
-import { writeNames } from '../../driver/dns/registry.ts'
+import { affectsNames, writeNames } from '../../driver/dns/registry.ts'
 import { putNames } from '../../driver/model/policy/peers.ts'
 import { findUnusedEntries } from '../../driver/model/policy/unused.ts'
 import { completeGroup } from '../../topology/address-group.ts'
@@ -131,6 +131,11 @@ test('the service of a container is stored only if there are other hosts', async
     return store.get('dockerName', first)?.service
   }
   t.is(await stored(), undefined)
+  let isDue = false
+  store.watch(({ changes }) => {
+    isDue ||= changes.some((change) => affectsNames({ store, host }, change))
+  })
   await store.transact((draft) => draft.put('host', { id: 'other', name: 'other' }))
+  t.true(isDue)
   t.deepEqual(await stored(), { project: 'shop', name: 'app' })
 })
