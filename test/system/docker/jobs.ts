@@ -8,7 +8,8 @@ const filesOf = (...names: string[]) => names.map((name) => `system/docker/${nam
 const bundle = (...names: string[]) => ({ files: filesOf(...names), isBundled: true })
 
 export const jobs: readonly Job[] = [
-  { ...bundle('docker', 'publish', 'compose', 'life-cycle', 'observe'), shards: ['default'] },
+  { ...bundle('docker', 'publish', 'observe'), shards: ['default'] },
+  { ...bundle('life-cycle', 'compose'), shards: ['features'] },
   {
     ...bundle('tenant', 'security-groups'),
     match: ['the same address of two tenants*', 'members of a security group*'],
@@ -39,6 +40,7 @@ export const jobs: readonly Job[] = [
     }),
   ),
   { files: filesOf('uplink-hosts'), shards: ['install'] },
+  { files: filesOf('other-versions'), match: ['a rule that*'], shards: ['default'] },
   { files: filesOf('other-versions'), shards: ['faults'] },
   { files: filesOf('upgrade-hosts'), shards: ['install'], needs: [latestPlugin] },
   { files: filesOf('proxy-clients'), shards: ['soaks'] },
