@@ -100,6 +100,6 @@ test.serial('a host does not join while an older agent runs on any host', async 
   const { key = '', value = '' } = entries.find(({ key }) => key.includes('/hostAlive/')) ?? {}
   const rename = (text: string) => text.replace(basename(key), 'older')
   await store.txn([], [{ put: rename(key), value: rename(value) }])
-  t.regex(await outputOf(at(2), 'cluster', 'join', token), /is running on older, so nothing was/)
+  t.regex(await outputOf(at(2), 'cluster', 'join', token), /the agent on older is older than/)
   t.deepEqual(readdirSync(outer(at(2), clusterDir)), [])
 })

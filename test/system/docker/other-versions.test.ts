@@ -54,14 +54,16 @@ test.serial('an agent does not start beside one that is older than the last rele
   }
   for (const [kind, fields] of Object.entries(objects))
     cluster.etcd.ctl('put', `/midonet/v1/${kind}/old`, JSON.stringify({ id: 'old', ...fields }))
-  const kernelState = () => engine.sh('ip link; nft list ruleset')
-  const before = await kernelState()
+  // An agent that starts restores its table.
+  await engine.sh('nft flush ruleset')
+  const tables = () => engine.sh('nft list tables')
 
   await t.throwsAsync(engine.startAgent())
   t.regex(engine.log('node'), /the agent on h-old is older than 0\.3\.0 .*upgrade all hosts/)
-  t.is(await kernelState(), before)
+  t.notRegex(await tables(), /midonet/)
   t.true(await engine.reaches('client', server))
 
   cluster.etcd.ctl('del', '/midonet/v1/hostAlive/old')
-  await t.notThrowsAsync(engine.startAgent())
+  await engine.startAgent()
+  await eventually(t, tables, /midonet/)
 })
