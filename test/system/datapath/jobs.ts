@@ -28,12 +28,12 @@ export const jobs: readonly Job[] = [
     (file): Job => ({ files: [`system/datapath/${file}`], shards: ['optional'] }),
   ),
   { files: ['system/datapath/noisy-neighbor'], shards: ['soaks', 'search'] },
-  // The verifiers and helper functions of these kernels differ. In the gate, the guests of `counters` and `cards` load the programs.
+  // The verifiers and helper functions of these kernels differ. The gate has the oldest one that is supported.
   ...(['5.10', '6.1', '6.12'] as const).map(
     (kernel): Job => ({
       name: 'ebpf',
       files: ['ct', 'program', 'scale'].map((file) => `system/datapath/datapath-${file}`),
-      shards: ['optional'],
+      shards: [kernel === '5.10' ? 'kernels' : 'optional'],
       guest: { kernel },
       // Millions of packets would take an emulated machine an hour.
       match: [
