@@ -2,11 +2,11 @@
 import fc from 'fast-check'
 import { isLong, seed, soakMs } from './effort.ts'
 
-// The search has dozens of properties, so each gets a tenth of the time of a soak.
+// The search has dozens of properties, so each gets a minute, or a tenth of a longer soak.
 fc.configureGlobal({
   seed,
   includeErrorInReport: true,
-  ...(isLong && { interruptAfterTimeLimit: soakMs / 10 }),
+  ...(isLong && { interruptAfterTimeLimit: Math.max(soakMs / 10, 60_000) }),
 })
 
 export default fc

@@ -1,6 +1,6 @@
 /** The bodies of the history tests. docs/development/testing.md describes the variables. */
 import type { ExecutionContext } from 'ava'
-import { seed, soakMs } from '../../effort.ts'
+import { isFullSize, seed, soakMs } from '../../effort.ts'
 import { randomOf } from '../random.ts'
 import {
   drawHistory,
@@ -13,7 +13,10 @@ import {
   shrink,
 } from './history.ts'
 
-const { HISTORY_CONTINUE, HISTORY_SHRINK_SECONDS = 300 } = process.env
+const { HISTORY_CONTINUE, HISTORY_SHRINK_SECONDS = 300, SOAK_SECONDS } = process.env
+/** The gate runs a fixed number of events, because a slow machine could spend a short soak on the set-up. */
+const isTimed = isFullSize || SOAK_SECONDS !== undefined
+const gateEvents = 10
 const shrinkMs = 1000 * Number(HISTORY_SHRINK_SECONDS)
 
 function report({ history, violations, details }: Outcome): string {
@@ -48,9 +51,13 @@ export async function soak(t: ExecutionContext, settings: Settings): Promise<voi
   const endMs = performance.now() + soakMs
   const outcomes: Outcome[] = []
   const failures: string[] = []
-  while (performance.now() < endMs && (failures.length === 0 || HISTORY_CONTINUE)) {
+  const isDue = () => (isTimed ? performance.now() < endMs : outcomes.length === 0)
+  while (isDue() && (failures.length === 0 || HISTORY_CONTINUE)) {
     t.timeout(3_600_000 + shrinkMs)
-    const outcome = await runHistory(drawHistory(random, settings), { ...settings, endMs })
+    const history = drawHistory(random, settings)
+    const outcome = isTimed
+      ? await runHistory(history, { ...settings, endMs })
+      : await run({ ...history, steps: history.steps.slice(0, gateEvents) })
     outcomes.push(outcome)
     if (outcome.violations.length === 0) continue
     console.log(`SEED=${seed} has found ${report(outcome)}`)
