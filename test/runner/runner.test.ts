@@ -260,7 +260,7 @@ test('a name selects the job of the gate, unless it names another shard or the g
   t.deepEqual(idsOf('long', 'gvisor'), ['optional/gvisor@linux-6.1'])
   t.deepEqual(idsOf('long', 'search/unit/packet'), ['search/unit/packet'])
   t.deepEqual(idsOf('gate', 'bgp', 'mypy'), ['default/mypy', 'default/bgp', 'faults/bgp'])
-  t.deepEqual(idsOf('default', 'publish'), ['default/docker'])
+  t.deepEqual(idsOf('default', 'observe'), ['default/docker'])
   const shardsOf = (...words: string[]) => readRequest(words, {}).batches.map(({ shard }) => shard)
   t.deepEqual(shardsOf('gate'), [...gateShards])
   t.deepEqual(shardsOf('long'), gateShards.slice(1))

@@ -5,7 +5,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/datapath/balance'], shards: ['default'] },
   { files: ['system/datapath/datapath-agent'], shards: ['features'] },
   { files: ['system/datapath/datapath-ct'], shards: ['features', 'search'] },
-  { files: ['system/datapath/datapath-ebpf'], shards: ['default', 'search'] },
+  { files: ['system/datapath/datapath-ebpf'], shards: ['features', 'search'] },
   { files: ['system/datapath/datapath-full'], shards: ['features'] },
   { files: ['guest/netfilter-full'], shards: ['kernels'], guest: { kernel: '6.1' } },
   { files: ['system/datapath/datapath-isolation'], shards: ['features', 'search'] },

@@ -8,8 +8,8 @@ const filesOf = (...names: string[]) => names.map((name) => `system/docker/${nam
 const bundle = (...names: string[]) => ({ files: filesOf(...names), isBundled: true })
 
 export const jobs: readonly Job[] = [
-  { ...bundle('docker', 'publish', 'observe'), shards: ['default'] },
-  { ...bundle('life-cycle', 'compose'), shards: ['features'] },
+  { ...bundle('docker', 'observe'), shards: ['default'] },
+  { ...bundle('life-cycle', 'compose', 'publish'), shards: ['features'] },
   {
     ...bundle('tenant', 'security-groups'),
     match: ['the same address of two tenants*', 'members of a security group*'],

@@ -14,7 +14,7 @@ const names = { name: 'dns-names', files: ['system/policy/names'] }
 export const jobs: readonly Job[] = [
   { ...lists, match: ['basics:*'], variant: 'basics', shards: ['default'] },
   { ...lists, shards: ['faults'] },
-  { files: ['system/policy/traffic'], shards: ['default'] },
+  { files: ['system/policy/traffic'], shards: ['features'] },
   {
     name: 'traffic-ovs',
     files: ['system/policy/traffic'],
