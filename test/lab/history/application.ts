@@ -1,4 +1,4 @@
-/** A generated Compose application, and its Compose file. */
+/** A generated Compose application. */
 import { manySubnets } from '../../isolation/talk.ts'
 import type { Random } from '../random.ts'
 
@@ -23,8 +23,18 @@ export interface Network extends Options {
 
 export interface Service {
   readonly name: string
+  /** Its MidoNet networks. */
   readonly networks: Readonly<Record<string, Options>>
+  readonly bridges?: readonly string[] | undefined
+  /** The first network of a container that belongs to no Compose project. */
+  readonly createdOn?: string | undefined
   readonly labels?: Options | undefined
+  /** The names in its label `org.midonet.unfiltered`. */
+  readonly unfiltered?: readonly string[] | undefined
+  /** The nearly right key that the label of one list has. */
+  readonly misspelling?: { readonly direction: Direction; readonly key: string }
+  /** Whether it has a `pre_start` hook, which runs until it gets SIGTERM. */
+  readonly hasHook?: boolean
   /** Whether the file gives it a `container_name`. */
   readonly isNamed?: boolean
   /** Whether it resolves a name for each connection, resolves it once, or keeps idle connections. */
@@ -38,16 +48,21 @@ export interface Service {
 export interface Application {
   readonly services: readonly Service[]
   readonly networks: readonly Network[]
+  /** The networks of Docker's bridge driver. */
+  readonly bridges?: readonly Network[]
   /** The entries of the stored lists, to which the lists refer as `@NAME`. */
   readonly storedLists?: Readonly<Record<string, readonly string[]>>
 }
 
 const networkNames = ['front', 'back', 'data']
+/** The bridge network of the Compose file, one that an event creates, and Docker's default network. */
+export const bridgeNames = { declared: 'edge', created: 'aux', builtIn: 'bridge' } as const
+const allNames: readonly string[] = [...networkNames, ...Object.values(bridgeNames)]
 
 /** The text with which the IPv4 and the IPv6 addresses of a network begin. */
 function prefixesOf(network: string): readonly [string, string] {
-  const number = networkNames.indexOf(network) + 1
-  return [`10.20.${number}.`, `fd00:20:${number}:`]
+  const number = allNames.indexOf(network) + 1
+  return [network === bridgeNames.builtIn ? '172.17.0.' : `10.20.${number}.`, `fd00:20:${number}:`]
 }
 
 export function subnetsOf(network: string): readonly [string, string] {
@@ -56,12 +71,27 @@ export function subnetsOf(network: string): readonly [string, string] {
 }
 
 export function networkOf(address: string): string | undefined {
-  return networkNames.find((name) => prefixesOf(name).some((prefix) => address.startsWith(prefix)))
+  return allNames.find((name) => prefixesOf(name).some((prefix) => address.startsWith(prefix)))
 }
 
 /** Returns the name that a network has in Docker. */
 export function dockerNameOf({ name, isNamed }: Network): string {
-  return `${isNamed ? 'own' : 'app'}_${name}`
+  return name === bridgeNames.builtIn ? name : `${isNamed ? 'own' : 'app'}_${name}`
+}
+
+export function isBridge({ bridges = [] }: Application, network: string | undefined): boolean {
+  return bridges.some(({ name }) => name === network)
+}
+
+/** Returns the keys of all networks of a service. */
+export function networksOf({ networks, bridges = [] }: Service): readonly string[] {
+  return [...Object.keys(networks), ...bridges]
+}
+
+/** Returns the application with another definition of a service. */
+export function withService(application: Application, changed: Service): Application {
+  const services = application.services.map((old) => (old.name === changed.name ? changed : old))
+  return { ...application, services }
 }
 
 /** Returns the key of a network in the file. */
@@ -156,6 +186,17 @@ export function withNewLists(random: Random, application: Application, service: 
   }
 }
 
+/** Draws the names of an `unfiltered` label: a network of the service, and both names of a bridge that may come later. */
+function drawUnfiltered(random: Random, own: Network): readonly string[] {
+  const later = [false, true].map((isNamed) =>
+    dockerNameOf({ name: bridgeNames.created, mtu: 1500, isNamed }),
+  )
+  return [
+    ...(random.below(6) === 0 ? [choose(random, [own.name, dockerNameOf(own)])] : []),
+    ...(random.below(5) === 0 ? later : []),
+  ]
+}
+
 /** Draws the service `sNUMBER`, without lists. */
 export function drawService(random: Random, application: Application, number: number): Service {
   const draws = random.below(2) === 0 ? 2 : 1
@@ -166,6 +207,8 @@ export function drawService(random: Random, application: Application, number: nu
     name: `s${number}`,
     isNamed,
     networks: Object.fromEntries(own.map(({ name }) => [name, {}])),
+    bridges: application.bridges?.flatMap(({ name }) => (random.below(3) === 0 ? name : [])),
+    unfiltered: drawUnfiltered(random, choose(random, own)),
     client: choose(random, ['fresh', 'cached', 'idle']),
     replicas: !isPublished && !isNamed && random.below(5) === 0 ? 2 : 1,
     restart: choose(random, ['always', 'always', 'unless-stopped', 'no']),
@@ -173,7 +216,14 @@ export function drawService(random: Random, application: Application, number: nu
   }
 }
 
-export function drawApplication(random: Random): Application {
+export function drawBridge(random: Random, name: string): Network {
+  if (name === bridgeNames.builtIn) return { name, mtu: 1500 }
+  // The name and IPv6 decide which network has the default route.
+  return { name, mtu: 1500, isNamed: random.below(2) === 0, isDualStack: random.below(4) === 0 }
+}
+
+/** A bridge network does not span hosts, so the application of a cluster has none. */
+export function drawApplication(random: Random, isCluster = false): Application {
   const networks = networkNames.slice(0, choose(random, [1, 2, 2, 3])).map((name, at) => ({
     name,
     mtu: 1500,
@@ -181,7 +231,9 @@ export function drawApplication(random: Random): Application {
     isDualStack: random.below(3) === 0,
     isNamed: random.below(3) === 0,
   }))
-  const empty = { networks, services: [] }
+  const hasBridge = !isCluster && random.below(2) === 0
+  const bridges = hasBridge ? [drawBridge(random, bridgeNames.declared)] : []
+  const empty = { networks, bridges, services: [] }
   // Small applications are more likely, because the number of probes grows with the square of the size.
   const length = 3 + Math.min(random.below(8), random.below(8))
   const services = Array.from({ length }, (_, at) => drawService(random, empty, at))
@@ -193,104 +245,4 @@ export function drawApplication(random: Random): Application {
     ...open,
     services: isIdle ? listed.map((service) => ({ ...service, client: 'idle' })) : listed,
   }
-}
-
-/** Returns the driver options or the labels. */
-function settingsOf({ ingress, egress, isObserved }: Options = {}) {
-  return {
-    'org.midonet.ingress': ingress && (ingress.join(' ') || 'none'),
-    'org.midonet.egress': egress && (egress.join(' ') || 'none'),
-    'org.midonet.observe': isObserved ? 'true' : undefined,
-  }
-}
-
-/** Returns the DNS proxy's address if a service has an egress list or is observed. */
-function dnsOf(networks: readonly Network[], service: Service): string | undefined {
-  const { networks: own, labels = {} } = service
-  const all = [labels, ...Object.values(own), ...networks.filter(({ name }) => name in own)]
-  return all.some(({ egress, isObserved }) => egress ?? isObserved) ? '169.254.0.53' : undefined
-}
-
-/** Returns the file as JSON, which is also YAML. The replicas are arguments of `up`. `isShared` makes the networks span hosts. */
-export function composeFileOf(
-  { services, networks }: Application,
-  image: string,
-  isShared = false,
-): string {
-  const definitionOf = (service: Service) => ({
-    image,
-    container_name: service.isNamed ? containerNameOf(service) : undefined,
-    command: ['sleep', '1000000'],
-    environment: { SERVICE: service.name },
-    restart: service.restart,
-    stop_signal: 'SIGKILL',
-    dns: dnsOf(networks, service),
-    ports: service.published && [`${service.published}:80`],
-    labels: settingsOf(service.labels),
-    networks: Object.fromEntries(
-      Object.entries(service.networks).map(([key, own]) => [key, { driver_opts: settingsOf(own) }]),
-    ),
-  })
-  const network = (network: Network) => ({
-    name: network.isNamed ? dockerNameOf(network) : undefined,
-    driver: 'midonet',
-    driver_opts: { 'org.midonet.mtu': String(network.mtu), ...settingsOf(network) },
-    internal: network.isInternal,
-    enable_ipv6: network.isDualStack,
-    ipam: {
-      ...(isShared && {
-        driver: 'midonet',
-        options: { 'org.midonet.network': `app_${network.name}` },
-      }),
-      config: subnetsOf(network.name)
-        .slice(0, network.isDualStack ? 2 : 1)
-        .map((subnet) => ({ subnet })),
-    },
-  })
-  return JSON.stringify({
-    services: Object.fromEntries(services.map((service) => [service.name, definitionOf(service)])),
-    networks: Object.fromEntries(networks.map((declared) => [declared.name, network(declared)])),
-  })
-}
-
-/** Returns the arguments of the `docker` commands that start one container of each service, as Compose would. */
-export function dockerCommandsOf({ services, networks }: Application, image: string): string[][] {
-  const flag = (name: string, value: unknown) => (value ? [`--${name}=${value}`] : [])
-  const pairsOf = (options?: Options) =>
-    Object.entries(settingsOf(options)).flatMap(([key, text]) => (text ? `${key}=${text}` : []))
-  const network = (network: Network) => [
-    ...['network', 'create', '--driver=midonet', dockerNameOf(network)],
-    ...pairsOf(network).map((pair) => `--opt=${pair}`),
-    ...flag('internal', network.isInternal),
-    ...flag('ipv6', network.isDualStack),
-    ...flag('subnet', subnetsOf(network.name)[0]),
-    ...flag('subnet', network.isDualStack && subnetsOf(network.name)[1]),
-  ]
-  const commandsOf = (service: Service) => {
-    const { name, networks: own, restart, published, labels } = service
-    const container = containerNameOf(service)
-    // Docker 20.10 creates a container with one network only.
-    const [first, ...others] = networks
-      .filter((network) => network.name in own)
-      .map((network) => ({
-        network: dockerNameOf(network),
-        settings: [
-          `alias=${name}`,
-          ...pairsOf(own[network.name]).map((pair) => `driver-opt=${pair}`),
-        ],
-      }))
-    const create = [
-      ...['create', `--name=${container}`, `--env=SERVICE=${name}`, `--restart=${restart}`],
-      ...['--stop-signal=SIGKILL', `--network=name=${first?.network},${first?.settings.join()}`],
-      ...pairsOf(labels).map((pair) => `--label=${pair}`),
-      ...flag('dns', dnsOf(networks, service)),
-      ...flag('publish', published && `${published}:80`),
-    ]
-    const connects = others.map(({ network: other, settings }) => [
-      ...['network', 'connect', other, container],
-      ...settings.map((setting) => `--${setting}`),
-    ])
-    return [[...create, image, 'sleep', '1000000'], ...connects, ['start', container]]
-  }
-  return [...networks.map(network), ...services.flatMap(commandsOf)]
 }

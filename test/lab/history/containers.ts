@@ -33,6 +33,10 @@ export class Container extends Station {
   readonly host: number
   /** Whether `compose run` has started it, so that it has neither the service's alias nor its published port. */
   readonly isOneOff: boolean
+  /** Whether it is the service's `pre_start` hook, which has the alias but not the published port. */
+  readonly isHook: boolean
+  /** Whether it has started under the agent of the latest release. */
+  isExempt = false
   readonly #pid: string
   addresses: readonly string[] = []
   /** The network with the default route, which Docker chooses. */
@@ -50,6 +54,7 @@ export class Container extends Station {
     this.host = host
     this.service = /SERVICE=(\w+)/.exec(environment)?.[1] ?? ''
     this.isOneOff = environment.includes('ONE_OFF=')
+    this.isHook = environment.includes('HOOK=')
     this.possibleNames = this.isOneOff ? [] : namesOf(this.service)
     this.serve('::')
   }
@@ -87,8 +92,10 @@ export class Containers {
   readonly #host: number
   /** The keys are the IDs of the container and of its process. */
   readonly #running = new Map<string, Container>()
+  readonly #runsRelease: () => boolean
 
-  constructor(engine: Engine, host: number) {
+  constructor(engine: Engine, host: number, runsRelease: () => boolean) {
+    this.#runsRelease = runsRelease
     this.#host = host
     this.#engine = engine
   }
@@ -134,6 +141,7 @@ export class Containers {
         const environment = readFileSync(`/proc/${pid}/environ`, 'utf8')
         if (!/(^|\0)SERVICE=/.test(environment)) return undefined
         container = new Container(id, pid, environment, this.#host)
+        container.isExempt = this.#runsRelease()
         this.#running.set(`${id} ${pid}`, container)
       }
       container.refresh()

@@ -11,12 +11,15 @@ import {
   dockerNameOf,
   drawList,
   drawService,
+  isBridge,
   type Network,
   namesOf,
   networkOf,
+  networksOf,
   type Service,
   subnetsOf,
   withNewLists,
+  withService,
 } from './application.ts'
 import type { Container, Inspected } from './containers.ts'
 import { type Invariants, recoveryMs } from './invariants.ts'
@@ -79,14 +82,20 @@ function withContainer(
 function reconnect(scene: Scene, container: Container, engine: Engine): Command {
   const { world, invariants, random } = scene
   const service = world.application.services.find(({ name }) => name === container.service)
-  const own = world.application.networks.filter(({ name }) => name in (service?.networks ?? {}))
-  const network = dockerNameOf(choose(random, own))
+  if (service === undefined) return () => world.up()
+  const { networks, bridges = [] } = world.application
+  const own = [...networks, ...bridges].filter(({ name }) => networksOf(service).includes(name))
+  const chosen = choose(random, own)
+  const network = dockerNameOf(chosen)
+  const { [chosen.name]: _, ...remaining } = service.networks
   const alias = random.below(2) === 0 ? [] : ['--alias', container.service]
   return async () => {
     // The connections of a container end with its interface, as on any driver.
     invariants.forget(({ client, server }) =>
       [client.container, server.container].includes(container),
     )
+    // A container that has left a network no longer asks for its list there.
+    invariants.tolerate(withService(world.application, { ...service, networks: remaining }))
     // A repetition may find the container disconnected.
     await engine.docker('network', 'disconnect', network, container.id)
     await engine.mustDocker('network', 'connect', ...alias, network, container.id)
@@ -222,7 +231,7 @@ async function overlap(scene: Scene, end: () => Promise<unknown>): Promise<void>
 }
 
 /** Stops or pauses the agent, and returns the function that brings it back. */
-async function interruptAgent(
+export async function interruptAgent(
   machine: Machine,
   signal: 'TERM' | 'KILL' | 'STOP',
 ): Promise<Command> {
@@ -230,7 +239,7 @@ async function interruptAgent(
   return () => (signal === 'STOP' ? machine.engine.signalAgent('CONT') : machine.startAgent())
 }
 
-const signals = ['TERM', 'KILL', 'STOP'] as const
+export const signals = ['TERM', 'KILL', 'STOP'] as const
 
 async function outage(
   { machine, invariants }: Scene,
@@ -302,7 +311,9 @@ async function failDns({ invariants }: Scene, fault: Invariants['dnsFault']): Pr
 /** Puts a container behind VIPs on its network, for the duration of an outage of one agent or of all. */
 async function balance(scene: Scene): Promise<void> {
   const { world, random, invariants } = scene
-  const container = random.pick(world.containers.filter(({ gateway }) => gateway !== undefined))
+  const container = random.pick(
+    world.containers.filter(({ gateway }) => gateway && !isBridge(world.application, gateway)),
+  )
   if (container === undefined) return
   const { engine } = world.machine(container.host)
   const [subnet] = subnetsOf(container.gateway ?? '')

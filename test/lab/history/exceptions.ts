@@ -1,7 +1,14 @@
 /** The cases in which the history test does not demand an allowed connection. Safety has no exceptions. */
 
-import { type Application, networkKeyOf, type Service } from './application.ts'
+import {
+  type Application,
+  bridgeNames,
+  isBridge,
+  networkKeyOf,
+  type Service,
+} from './application.ts'
 import type { Container } from './containers.ts'
+import { dnsOf } from './definition.ts'
 import type { Machine } from './machine.ts'
 import { allowsByName, enforced, isNearHostEntry } from './oracle.ts'
 import { mustWork, type Path } from './paths.ts'
@@ -16,6 +23,16 @@ export const exceptions = {
     Object.keys(container.inspected?.NetworkSettings.Networks ?? {}).some(
       (network) => !container.namesOn(networkKeyOf(network)).includes(container.service),
     ),
+
+  /**
+   * The DNS proxy applies the lists also to a container whose default route is on a bridge network. Docker's default
+   * network has no resolver of its own.
+   */
+  mayNotResolve(application: Application, { service, gateway }: Container) {
+    const definition = application.services.find(({ name }) => name === service)
+    const hasProxy = definition !== undefined && dnsOf(application, definition) !== undefined
+    return gateway === bridgeNames.builtIn || (isBridge(application, gateway) && hasProxy)
+  },
 
   /** When live restore is switched off, Docker stops the running containers as a user would, also on the bridge driver. */
   staysStopped: ({ hasStoppedContainers }: Machine, { restart }: Service) =>

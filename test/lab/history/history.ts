@@ -4,13 +4,14 @@ import { releasedProgram } from '../../downloads/catalog.ts'
 import { EngineError } from '../engine.ts'
 import { type Random, randomOf } from '../random.ts'
 import { type Application, choose, drawApplication } from './application.ts'
+import { type ClosureEventName, closureEvents, needsSingleHost } from './closure-events.ts'
 import { type ClusterEventName, clusterEvents } from './cluster-events.ts'
 import { type EventName as HostEventName, events as hostEvents, weights } from './events.ts'
 import { Invariants } from './invariants.ts'
 import { World } from './world.ts'
 
-type EventName = HostEventName | ClusterEventName
-const events = { ...hostEvents, ...clusterEvents }
+type EventName = HostEventName | ClosureEventName | ClusterEventName
+const events = { ...hostEvents, ...closureEvents, ...clusterEvents }
 
 /** An event with the seed of its details, so that it does the same when other events are removed. */
 export type Step = readonly [event: EventName, seed: number]
@@ -46,6 +47,7 @@ const eventsPerHistory = 20
 function weightOf(name: EventName, isCluster: boolean): number {
   // A run has few events, and each should cover these.
   if (isCluster && ['failover', 'removed-host-returns', 'pool-in-outage'].includes(name)) return 50
+  if (name in closureEvents) return isCluster && needsSingleHost(name) ? 0 : 8
   if (!(name in clusterEvents)) {
     const weight = weights[name as HostEventName] ?? 4
     return isCluster ? Math.min(weight, 6) : weight
@@ -85,7 +87,8 @@ export function parseHistory(text: string): History {
 /** Runs the events on new machines until one violates an invariant. */
 export async function runHistory(history: History, settings: Settings = {}): Promise<Outcome> {
   const { endMs = Infinity } = settings
-  const application = settings.application ?? drawApplication(randomOf(history.seed))
+  const application =
+    settings.application ?? drawApplication(randomOf(history.seed), settings.isCluster)
   const [first] = history.steps
   const world = settings.isCluster
     ? await World.startCluster(application)

@@ -3,6 +3,9 @@
  *
  * - Safety: no connection and no DNS query succeeds that both the previous and the current file deny. An entry that
  *   leaves a stored list ends its open connections. No two containers have the same address.
+ *   This covers every interface that is not `unfiltered`, and the first packet of each container. Only a bridge
+ *   interface about which Docker does not ask the driver may be open until the agent has handled Docker's event.
+ * - Refusal: a start fails if its container would be open, and never for a container without a policy.
  * - Recovery: 30 seconds after an event, the containers run and every allowed connection works.
  * - Honesty: the status names a cause for a failure, and has only the expected problems otherwise.
  * - Truth: the record of traffic has what the test has dialed, and nothing else (truth.ts).
@@ -10,15 +13,23 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import pMap from 'p-map'
-import { hostAddress } from '../engine.ts'
+import { hostAddress, outsideAddress } from '../engine.ts'
 import type { Talk } from '../traffic/sockets.ts'
-import { type Application, namesOf, networkOf } from './application.ts'
+import { type Application, namesOf, networkOf, networksOf } from './application.ts'
 import { checkCluster, problemsOf } from './cluster-invariants.ts'
 import type { Container } from './containers.ts'
+import { senderOfFirstPacket } from './definition.ts'
 import { exceptions } from './exceptions.ts'
 import { lasting } from './lasting.ts'
 import type { Machine } from './machine.ts'
-import { allowsByName, canMatch, isPartial, resolves } from './oracle.ts'
+import {
+  allowsByName,
+  canMatch,
+  closedNetworksOf,
+  passes,
+  resolves,
+  withoutClosures,
+} from './oracle.ts'
 import { describe, mayWork, mustWork, type Path, pathsOf, pathTaken } from './paths.ts'
 import { type Reached, web } from './station.ts'
 import { Truth } from './truth.ts'
@@ -28,6 +39,8 @@ export const recoveryMs = 30_000
 
 const limits = {
   honestyMs: 60_000,
+  /** After this time, an interface must be closed even if the status does not report it. */
+  closureMs: 5_000,
   /** A denied attempt ends before its first retransmission. On a busy machine, it can only miss a violation. */
   deniedMs: 800,
   allowedMs: 2_500,
@@ -63,22 +76,30 @@ function keyOf({ client, server, port, domain, vip, entry }: Path): string {
   return [...ends, ...addresses, port.number, port.protocol].join()
 }
 
+function networksIn({ services }: Application, service: string): readonly string[] {
+  return services.flatMap((known) => (known.name === service ? networksOf(known) : []))
+}
+
 function isAbout(message: string, { name }: Container): boolean {
   return message.split(/[ :]/)[1] === name
+}
+
+function reportsClosure(problem: { code: string; message: string }, container: Container): boolean {
+  return problem.code === 'interface-closed' && isAbout(problem.message, container)
 }
 
 export class Invariants {
   /** Each begins with the name of its invariant. */
   readonly violations = new Set<string>()
-  readonly counts = { allowed: 0, denied: 0, outages: 0, balanced: 0, listed: 0, gaps: 0 }
+  readonly counts = { allowed: 0, denied: 0, outages: 0, balanced: 0, first: 0, listed: 0, gaps: 0 }
   /** Makes the first DNS server fail. */
   dnsFault: 'fails' | 'silent' | undefined
   /** The paths through the VIPs of the running event. */
   balanced: readonly Path[] = []
   readonly #world: World
   readonly #truth: Truth
-  /** The application before the running event. */
-  #previous: Application | undefined
+  /** The application before the running event, and the states through which the event takes it. */
+  #passing: readonly Application[] = []
   /** The open connections of the idle clients. */
   readonly #talks = new Map<string, { readonly path: Path; readonly talk: Talk }>()
   #cursor = 0
@@ -92,6 +113,7 @@ export class Invariants {
       upstream.tamper = (response, { name }) => {
         upstream.seen.length = 0
         this.#checkQuery(name)
+        this.#checkFirstPacket(name)
         if (at > 0 || this.dnsFault === undefined) return [response]
         const serverFailure = { ...response, flags: ((response.flags ?? 0) & ~15) | 2, answers: [] }
         return this.dnsFault === 'silent' ? [] : [serverFailure]
@@ -100,7 +122,7 @@ export class Invariants {
 
   /** Runs an event while denied connections are tried, and then checks the recovery and the status. */
   async during(event: () => Promise<void>): Promise<void> {
-    this.#previous = this.#world.application
+    this.tolerate(this.#world.application)
     const over = new AbortController()
     const probing = this.#probeUntil(over.signal)
     try {
@@ -111,7 +133,7 @@ export class Invariants {
       over.abort()
       await probing
     }
-    this.#previous = undefined
+    this.#passing = []
     await this.checkSafety()
     if (this.violations.size === 0 && this.#world.isCluster)
       for (const violation of await checkCluster(this.#world.machines))
@@ -127,6 +149,30 @@ export class Invariants {
             container.namesOn(networkOf(address) ?? '').includes(name),
           ),
       )
+  }
+
+  /** Lets the connections of another state of the application pass, until the event ends or has settled. */
+  tolerate(application: Application): void {
+    this.#passing = [...this.#passing, application]
+  }
+
+  /** Checks a state in the middle of an event. The earlier states no longer excuse a connection. */
+  async checkSettled(): Promise<void> {
+    await this.checkRecovery()
+    this.#passing = [this.#world.application]
+    await this.checkSafety()
+    if (this.violations.size === 0) await this.checkStatus()
+  }
+
+  /** Runs an action that gives containers bridge interfaces without the driver, and waits for the agent's reaction. */
+  async untilClosed(action: () => Promise<unknown>): Promise<void> {
+    const open = withoutClosures(this.#world.application)
+    this.tolerate(open)
+    await action()
+    await this.#world.inspect()
+    await lasting(limits.closureMs, async () => this.#findUnreported(await this.#problems()))
+    this.#passing = this.#passing.filter((file) => file !== open)
+    await this.checkSafety()
   }
 
   async #checkTruth(): Promise<void> {
@@ -150,7 +196,7 @@ export class Invariants {
     const working = new Set<string>()
     const failures = await lasting(recoveryMs, () => this.tryAllowed(working))
     for (const failure of failures) this.violations.add(`recovery: ${failure}`)
-    const isCause = ({ code }: { code: string }) => code !== 'policy-bypassed'
+    const isCause = ({ code }: { code: string }) => code !== 'interface-closed'
     if (failures.length > 0 && !(await this.#problems()).some(isCause))
       this.violations.add('honesty: something fails, but the status has no problem')
   }
@@ -193,11 +239,11 @@ export class Invariants {
         ({ name, restart }) => restart !== 'no' || !this.#world.machineOf(name).hasLostContainers,
       )
       .filter((service) => !exceptions.staysStopped(this.#world.machineOf(service.name), service))
-      .filter(({ name, replicas, networks }) => {
+      .filter((wanted) => {
         const isAttached = ({ service, addresses }: Container) =>
-          service === name &&
-          Object.keys(networks).every((network) => addresses.map(networkOf).includes(network))
-        return containers.filter(isAttached).length < replicas
+          service === wanted.name &&
+          networksOf(wanted).every((network) => addresses.map(networkOf).includes(network))
+        return containers.filter(isAttached).length < wanted.replicas
       })
     const paths = [...pathsOf(this.#world), ...this.balanced].filter(
       (path) => mustWork(application, path) && !working.has(keyOf(path)),
@@ -265,7 +311,7 @@ export class Invariants {
   }
 
   get #files(): readonly Application[] {
-    return [this.#world.application, ...(this.#previous ? [this.#previous] : [])]
+    return [this.#world.application, ...this.#passing]
   }
 
   async #probeUntil(signal: AbortSignal): Promise<void> {
@@ -325,12 +371,27 @@ export class Invariants {
     return [...denied.map((path) => () => connect(path)), ...lookups]
   }
 
-  #mayResolve({ service, gateway = '' }: Container, name: string): boolean {
+  #mayResolve({ service, gateway = '', isExempt }: Container, name: string): boolean {
     return this.#files.some((file) => {
       // A query does not show its way, and the default route can move during an event.
-      const networks = this.#previous ? file.networks.map((network) => network.name) : [gateway]
-      return networks.some((network) => resolves(file, { service, network }, name))
+      const networks = this.#passing.length > 0 ? networksIn(file, service) : [gateway]
+      return networks.some((network) => resolves(file, { service, network, isExempt }, name))
     })
+  }
+
+  /** Judges the query that a container's program sends to the outside as soon as it starts. */
+  #checkFirstPacket(name: string): void {
+    const service = senderOfFirstPacket(name)
+    if (service === undefined) return
+    const isExempt = this.#world.machineOf(service).program !== undefined
+    const [server, port] = [{ address: outsideAddress }, { number: 53, protocol: 'udp' } as const]
+    const isAllowed = this.#files.some((file) =>
+      networksIn(file, service).some((network) =>
+        passes(file, { service, network, isExempt }, 'egress', server, port),
+      ),
+    )
+    this.counts.first++
+    if (!isAllowed) this.violations.add(`safety: the first packet of ${service} has left the host`)
   }
 
   /** Judges a query that has left the host. A probe begins with its sender's ID, whereas a bare ID names a peer. */
@@ -364,7 +425,8 @@ export class Invariants {
     if (this.#talks.has(keyOf(path))) return undefined
     this.counts.allowed++
     let how = 'no connection'
-    if (from && domain && resolves(application, { service: from.service, network }, domain)) {
+    const looksUp = from && domain && !exceptions.mayNotResolve(application, from)
+    if (looksUp && resolves(application, { service: from.service, network }, domain)) {
       const { address } = path.server
       // An address to which the name no longer resolves may expire, so every client asks again then.
       if (style !== 'fresh' && from.cache.get(domain) === address) how += ' to a cached address'
@@ -423,6 +485,7 @@ export class Invariants {
     const isTrue = (code: string, message: string) => {
       const subject = containers.find((container) => isAbout(message, container))
       if (subject === undefined) return false
+      if (code === 'policy-after-upgrade') return subject.isExempt
       if (code === 'service-name-lost') return exceptions.hasLostAlias(subject)
       const [, entry, network = ''] = /entry "(.+?)" on network \w+_(\w+)/.exec(message) ?? []
       if (code !== 'policy-entry-unused' || entry === undefined) return false
@@ -434,22 +497,28 @@ export class Invariants {
     return problemDetails.filter(({ code, message }) => !isTrue(code, message))
   }
 
-  async checkStatus(): Promise<void> {
+  /** The running containers that have a closed interface. */
+  get #closed(): readonly Container[] {
     const { application, containers } = this.#world
-    const partial = containers.filter(({ service }) => isPartial(application, service))
+    return containers.filter(({ service }) => closedNetworksOf(application, service).length > 0)
+  }
+
+  #findUnreported(problems: readonly { code: string; message: string }[]): string[] {
+    return this.#closed
+      .filter((container) => !container.isExempt)
+      .filter((container) => !problems.some((problem) => reportsClosure(problem, container)))
+      .map(({ name }) => `the status lacks interface-closed for ${name}`)
+  }
+
+  async checkStatus(): Promise<void> {
     const findings = await lasting(limits.honestyMs, async () => {
       const problems = await this.#problems()
-      const reports = (
-        { code, message }: { code: string; message: string },
-        container: Container,
-      ) => code === 'policy-bypassed' && isAbout(message, container)
+      const closed = this.#closed
       return [
         ...problems
-          .filter((problem) => !partial.some((container) => reports(problem, container)))
+          .filter((problem) => !closed.some((container) => reportsClosure(problem, container)))
           .map(({ code, message }) => `everything works, but the status has ${code}: ${message}`),
-        ...partial
-          .filter((container) => !problems.some((problem) => reports(problem, container)))
-          .map(({ name }) => `the status lacks policy-bypassed for ${name}`),
+        ...this.#findUnreported(problems),
       ]
     })
     for (const finding of findings) this.violations.add(`honesty: ${finding}`)

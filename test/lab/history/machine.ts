@@ -1,5 +1,6 @@
 /** One host of the history test: Docker, Compose, the agent, and the servers outside. */
 import { once } from 'node:events'
+import { writeFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../dns-upstream.ts'
 import { composeWith } from '../docker/compose.ts'
@@ -8,6 +9,7 @@ import type { Fault } from '../programs/docker-relay.ts'
 import { timers } from '../timers.ts'
 import { WallClock } from '../wall-clock.ts'
 import { Containers } from './containers.ts'
+import type { ComposeFiles } from './definition.ts'
 import { Station } from './station.ts'
 
 /** The shortened duration of one hour, in milliseconds. */
@@ -49,7 +51,7 @@ export class Machine {
   constructor(engine: Engine, index: number, answers: ReadonlyMap<string, string>) {
     this.engine = engine
     this.index = index
-    this.containers = new Containers(engine, index)
+    this.containers = new Containers(engine, index, () => this.program !== undefined)
     const zone = Object.keys(servers).map((name) => [name, () => [answers.get(name) ?? '']])
     this.upstreams = resolvers.map(() => new MockUpstream(Object.fromEntries(zone)))
   }
@@ -119,10 +121,13 @@ export class Machine {
     return this.#clock
   }
 
-  /** Runs Compose with the text of a file. @throws EngineError */
-  async compose(text: string, ...words: string[]): Promise<void> {
-    const { code, stderr } = await composeWith(this.engine, '5', text, '-p', 'app', ...words)
-    if (code !== 0) throw new EngineError(`compose ${words.join(' ')}: ${stderr.slice(-600)}`)
+  /** Runs Compose with the text of a file, and that of its override. @throws EngineError */
+  async compose({ base, override }: ComposeFiles, ...words: string[]): Promise<void> {
+    const path = '/run/compose.override.yaml'
+    if (override !== undefined) writeFileSync(`/proc/${this.engine.pid}/root${path}`, override)
+    const flags = [...(override === undefined ? [] : ['-f', path]), '-p', 'app']
+    const { code, stderr } = await composeWith(this.engine, '5', base, ...flags, ...words)
+    if (code !== 0) throw new EngineError(`compose ${words.join(' ')}: ${stderr.slice(-2_000)}`)
   }
 
   /** Starts the servers. */

@@ -1,7 +1,13 @@
 /** The oracle: what the reference manual says about an application. It shares no code with the product. */
 import { BlockList } from 'node:net'
 import { hostAddress } from '../engine.ts'
-import { type Application, type Direction, networkOf, type Options } from './application.ts'
+import {
+  type Application,
+  type Direction,
+  networkKeyOf,
+  networkOf,
+  type Options,
+} from './application.ts'
 
 export interface Port {
   readonly number: number
@@ -12,6 +18,8 @@ export interface Port {
 export interface Side {
   readonly service: string
   readonly network: string
+  /** Whether the container has run since before the upgrade. Only its own lists restrict it then. */
+  readonly isExempt?: boolean
 }
 
 /** The other end of a connection. */
@@ -86,19 +94,87 @@ function hasPeer(entry: Entry, { address, names, domain }: Peer): boolean {
   }
 }
 
-/** Returns the options of a service on each of its networks, with its labels and the defaults of the network. */
-function attachmentsOf({ services, networks, storedLists }: Application, service: string) {
+const directions = ['ingress', 'egress'] as const
+const serviceOf = ({ services }: Application, service: string) =>
+  services.find(({ name }) => name === service)
+
+/** A stored list always counts, because its entries can change. */
+const restricts = (list: readonly string[] | undefined) =>
+  list !== undefined && !list.includes('any')
+
+/**
+ * Returns the options of a service on each of its MidoNet networks, with its labels and the defaults of the network.
+ * `asked` has the directions in which the service asks for that list.
+ */
+function attachmentsOf(application: Application, service: string) {
+  const { networks, storedLists } = application
   const expand = (list: readonly string[] | undefined) =>
     list?.flatMap((word) => (word.startsWith('@') ? (storedLists?.[word.slice(1)] ?? []) : word))
-  const { networks: own = {}, labels } = services.find(({ name }) => name === service) ?? {}
+  const { networks: own = {}, labels, createdOn } = serviceOf(application, service) ?? {}
   return networks
     .filter(({ name }) => name in own)
-    .map((network) => ({
-      ...network,
-      ingress: expand(own[network.name]?.ingress ?? labels?.ingress ?? network.ingress),
-      egress: expand(own[network.name]?.egress ?? labels?.egress ?? network.egress),
-      isObserved: own[network.name]?.isObserved || labels?.isObserved || network.isObserved,
-    }))
+    .map((network) => {
+      const given = (direction: Direction) => own[network.name]?.[direction] ?? labels?.[direction]
+      const isObserved = own[network.name]?.isObserved || labels?.isObserved || network.isObserved
+      // The default of another project's network applies on that network alone.
+      const defaults: Options = (createdOn ?? network.name) === network.name ? network : {}
+      return {
+        ...network,
+        ingress: expand(given('ingress') ?? network.ingress),
+        egress: expand(given('egress') ?? network.egress),
+        isObserved,
+        asked: directions.filter(
+          (direction) => !isObserved && restricts(given(direction) ?? defaults[direction]),
+        ),
+      }
+    })
+}
+
+/** Returns whether a service asks for a list in any direction. */
+export function asksForList(application: Application, service: string): boolean {
+  const all = attachmentsOf(application, service)
+  if (all.length > 0) return all.some(({ asked }) => asked.length > 0)
+  const { labels = {} } = serviceOf(application, service) ?? {}
+  return !labels.isObserved && directions.some((direction) => restricts(labels[direction]))
+}
+
+function isUnfiltered(application: Application, { service, network }: Side): boolean {
+  return serviceOf(application, service)?.unfiltered?.map(networkKeyOf).includes(network) ?? false
+}
+
+/** Returns the bridge networks on which a service passes nothing. */
+export function closedNetworksOf(application: Application, service: string): readonly string[] {
+  if (!asksForList(application, service)) return []
+  const { bridges = [] } = serviceOf(application, service) ?? {}
+  return bridges.filter((network) => !isUnfiltered(application, { service, network }))
+}
+
+/** Returns whether the start of a service must fail. Docker asks the driver only about its own networks. */
+export function isRefused(application: Application, service: string): boolean {
+  const isMisspelled = serviceOf(application, service)?.misspelling !== undefined
+  return (
+    attachmentsOf(application, service).length > 0 &&
+    (isMisspelled || closedNetworksOf(application, service).length > 0)
+  )
+}
+
+/** Returns the application with the label `unfiltered` for each network that would be closed. */
+export function withoutClosures(application: Application): Application {
+  const services = application.services.map((service) => {
+    const closed = closedNetworksOf(application, service.name)
+    return { ...service, unfiltered: [...(service.unfiltered ?? []), ...closed] }
+  })
+  return { ...application, services }
+}
+
+/** Returns the entries of a service on a MidoNet network without a list, if it asks for lists on its other networks. */
+function inheritedBy(application: Application, side: Side, direction: Direction) {
+  const lists = attachmentsOf(application, side.service)
+    .filter(({ asked }) => asked.includes(direction))
+    .map((other) => other[direction] ?? [])
+  if (lists.length === 0 || side.isExempt || isUnfiltered(application, side)) return undefined
+  // `NAME@NETWORK` names an address on the network of the original list.
+  return lists.flat().filter((text) => !text.includes('@'))
 }
 
 function isCarried(
@@ -113,14 +189,22 @@ function isCarried(
 /** Returns the entries that decide about a container on the same network, or about any other peer. */
 function entriesOf(
   application: Application,
-  { service, network }: Side,
+  side: Side,
   direction: Direction,
   isExternal: boolean,
 ): readonly Entry[] {
+  const { service, network } = side
+  if (serviceOf(application, service)?.bridges?.includes(network)) {
+    const { isInternal } = application.bridges?.find(({ name }) => name === network) ?? {}
+    const isClosed = !side.isExempt && closedNetworksOf(application, service).includes(network)
+    return isClosed || (isExternal && isInternal) ? [] : [parse('any')]
+  }
   const all = attachmentsOf(application, service)
   const here = all.find(({ name }) => name === network)
   if (here === undefined || (isExternal && here.isInternal)) return []
-  const list = here.isObserved ? undefined : here[direction]
+  const list = here.isObserved
+    ? undefined
+    : (here[direction] ?? inheritedBy(application, side, direction))
   const carried = all
     .filter((other) => isExternal && other !== here)
     .flatMap((other) =>
@@ -158,15 +242,6 @@ export function allowsByName(
 ): boolean {
   return entriesOf(application, side, 'egress', true).some(
     (entry) => hasDomain(entry, domain) && (port === undefined || entry.hasPort(port)),
-  )
-}
-
-/** Returns whether a network without an egress list lets a service bypass its list on another network. */
-export function isPartial(application: Application, service: string): boolean {
-  const all = attachmentsOf(application, service)
-  return (
-    all.some(({ egress, isObserved }) => egress && !egress.includes('any') && !isObserved) &&
-    all.some(({ egress, isInternal }) => egress === undefined && !isInternal)
   )
 }
 

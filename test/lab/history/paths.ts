@@ -51,7 +51,7 @@ export function pathsOf({ containers: all, answers, application }: World): Path[
     const end = { container, network: container.gateway, address: '' }
     const { published } = application.services.find(({ name }) => name === container.service) ?? {}
     const inbound = (address: string) =>
-      published && !container.isOneOff
+      published && !container.isOneOff && !container.isHook
         ? [{ client: { address }, server: end, port: web, published }]
         : []
     return [
@@ -104,13 +104,20 @@ function isAllowedBy(
   files: readonly Application[],
   { client, server, port, vip }: Path,
   peerOf: (end: End) => Peer,
+  isExempt: (container: Container) => boolean,
 ): boolean {
   if (client.container && server.container && client.network !== server.network) return false
   // Compose updates one container after the other, so each end may follow a different file.
   const allows = ({ container, network = '' }: End, direction: Direction, peer: Peer) =>
     container === undefined ||
     files.some((file) =>
-      passes(file, { service: container.service, network }, direction, peer, port),
+      passes(
+        file,
+        { service: container.service, network, isExempt: isExempt(container) },
+        direction,
+        peer,
+        port,
+      ),
     )
   // The client's list sees the VIP, and the server's list sees the real client.
   const dialed = vip === undefined ? peerOf(server) : { address: vip, names: [] }
@@ -119,21 +126,24 @@ function isAllowedBy(
 
 /** Returns whether the connection must work once the application has recovered. */
 export function mustWork(application: Application, path: Path): boolean {
-  return isAllowedBy([application], path, ({ container, network = '', address }) => ({
+  const peerOf = ({ container, network = '', address }: End) => ({
     address,
     names: container?.namesOn(network),
     domain: path.domain,
-  }))
+  })
+  // A reconnect may end an exemption.
+  return isAllowedBy([application], path, peerOf, () => false)
 }
 
 /** Returns whether the connection may work while Compose goes from one of the files to another. */
 export function mayWork(files: readonly Application[], path: Path): boolean {
   const { domain = '', client } = path
-  return isAllowedBy(files, path, ({ container, address }) => ({
+  const peerOf = ({ container, address }: End) => ({
     address,
     names: container?.possibleNames,
     domain: client.container?.asked.has(domain) ? domain : undefined,
-  }))
+  })
+  return isAllowedBy(files, path, peerOf, ({ isExempt }) => isExempt)
 }
 
 export function describe({ client, server, port, domain, published, entry, vip }: Path): string {

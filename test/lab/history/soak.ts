@@ -71,6 +71,7 @@ export async function soak(t: ExecutionContext, settings: Settings): Promise<voi
   const count = (name: string) => `${name} ${names.filter((known) => known === name).length}`
   t.log(`SEED=${seed}: ${names.length} events in ${outcomes.length} applications`)
   t.log(`${sum('allowed')} allowed and ${sum('denied')} denied connections were tried`)
+  t.log(`${sum('first')} first packets of containers have arrived and were judged`)
   t.log(`${sum('outages')} outages were checked for open and new connections`)
   t.log(`${sum('balanced')} of those new connections went through a VIP`)
   t.log(`flows listed ${sum('listed')} sampled connections, and named a gap for ${sum('gaps')}`)

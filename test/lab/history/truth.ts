@@ -5,7 +5,7 @@
 import type { ContainerSummary, Flow, FlowList } from '../../../api/inspect-view.ts'
 import type { Suggestion } from '../../../api/policy.ts'
 import type { RunReport } from '../../../api/report.ts'
-import { networkOf } from './application.ts'
+import { isBridge, networkOf } from './application.ts'
 import type { Container } from './containers.ts'
 import { lasting } from './lasting.ts'
 import type { Machine } from './machine.ts'
@@ -56,9 +56,10 @@ export class Truth {
     const misnamed = await lasting(limits.namedMs, () => this.#checkNames())
     if (misnamed.length > 0) return misnamed
     // Without a network in common, a packet may not be sent at all.
-    const paths = pathsOf(this.#world).filter(
-      ({ client, server, published }) => (published ? server : client).network !== undefined,
-    )
+    const paths = pathsOf(this.#world).filter(({ client, server, published }) => {
+      const { network } = published ? server : client
+      return network !== undefined && !isBridge(application, network)
+    })
     const allowed = this.#sample(paths.filter((path) => mustWork(application, path)))
     const denied = this.#sample(paths.filter((path) => !mayWork([application], path)))
     const readAll = () => Promise.all(machines.map(({ engine }) => engine.get<FlowList>('/flows')))

@@ -2,10 +2,12 @@
 
 import { type DockerCluster, startMachines } from '../cluster/docker-hosts.ts'
 import { form } from '../cluster/state.ts'
-import { Engine, EngineError, image } from '../engine.ts'
-import { type Application, composeFileOf, dockerCommandsOf, type Service } from './application.ts'
+import { Engine, EngineError } from '../engine.ts'
+import type { Application, Service } from './application.ts'
 import type { Container } from './containers.ts'
+import { composeFilesOf, containerCommandsOf, networkCommandOf } from './definition.ts'
 import { agentSettings, Machine, servers } from './machine.ts'
+import { withoutClosures } from './oracle.ts'
 
 /** The underlay carries the largest packets of the application without fragments. */
 export const underlayMtu = 1600
@@ -107,7 +109,7 @@ export class World {
   /** Runs Compose on a host, with the services of that host. @throws EngineError */
   composeOn(machine: Machine, ...words: string[]): Promise<void> {
     const own = { ...this.application, services: this.servicesOn(machine) }
-    return machine.compose(composeFileOf(own, image, this.isCluster), ...words)
+    return machine.compose(composeFilesOf(own, this.isCluster), ...words)
   }
 
   /** Runs Compose on each host that has services. @throws EngineError */
@@ -125,7 +127,9 @@ export class World {
     if (networks !== '') await engine.mustDocker('network', 'rm', ...networks.split('\n'))
   }
 
+  /** Applies the file. The user gives the label `unfiltered` to each service that would be refused without it. */
   async up(): Promise<void> {
+    this.application = withoutClosures(this.application)
     const networks = JSON.stringify(this.application.networks)
     // The manual says that a network must be removed on all hosts before its options can change.
     if (this.isCluster && networks !== (this.#networks ?? networks))
@@ -161,8 +165,12 @@ export class World {
 
   /** Starts the application on a single host with Docker's own commands. The events that run Compose cannot follow. */
   async create(): Promise<void> {
-    for (const words of dockerCommandsOf(this.application, image))
-      await this.machine(0).engine.mustDocker(...words)
+    const { application } = this
+    const commands = [
+      ...application.networks.map((network) => networkCommandOf(application, network)),
+      ...application.services.flatMap((service) => containerCommandsOf(application, service)),
+    ]
+    for (const words of commands) await this.machine(0).engine.mustDocker(...words)
   }
 
   /** Waits until all hosts have applied the changes so far. An agent responds to a transaction only then. */

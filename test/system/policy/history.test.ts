@@ -34,12 +34,13 @@ const shop: Application = {
       }),
       published: 8001,
     },
-    service('s2', 'fresh', { back: { egress: [], ingress: ['s1:80'] } }),
+    // Only the ingress list that s1 has on its other network denies this egress.
+    service('s2', 'fresh', { back: { egress: ['s1'], ingress: ['s1:80'] } }),
   ],
 }
 
 test('a failing sequence shrinks to the events that cause its violation', async (t) => {
-  const probes = { allowed: 0, denied: 0, outages: 0, balanced: 0, listed: 0, gaps: 0 }
+  const probes = { allowed: 0, denied: 0, outages: 0, balanced: 0, first: 0, listed: 0, gaps: 0 }
   const pretend = async (history: History): Promise<Outcome> => {
     const isFailing = /change-mtu.*update/.test(formatHistory(history))
     return { history, violations: isFailing ? ['safety: open'] : [], probes, details: '' }
