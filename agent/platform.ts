@@ -10,6 +10,7 @@ import { holdFile } from '../datapath/linux/file-lease.ts'
 import { probeKernel } from '../datapath/linux/kernel-probe.ts'
 import { monitorLinks } from '../datapath/linux/link-monitor.ts'
 import { inNamespace } from '../datapath/linux/namespace.ts'
+import { sandboxLinks } from '../driver/container/sandbox-links.ts'
 import type { ContainerAccess } from '../driver/driver.ts'
 import { type DockerClient, openDocker } from '../driver/engine/docker.ts'
 import { sandboxReader } from '../driver/reconcile/sandbox-reader.ts'
@@ -35,8 +36,8 @@ export interface Platform {
 export function openPlatform(scope: Scope, { dockerSocket, managedSocket }: Settings): Platform {
   // Docker mounts the host's /run and /var/lib under /host in a managed plugin.
   const root = managedSocket === undefined ? '' : '/host'
-  const enter = <T>(path: string, work: () => T) =>
-    inNamespace(path.replace(/^(\/var)?\/run\//, `${root}/run/`), work)
+  const pathOf = (path: string) => path.replace(/^(\/var)?\/run\//, `${root}/run/`)
+  const enter = <T>(path: string, work: () => T) => inNamespace(pathOf(path), work)
   return {
     links: scope.own(monitorLinks()),
     client: openDocker(dockerSocket),
@@ -45,6 +46,7 @@ export function openPlatform(scope: Scope, { dockerSocket, managedSocket }: Sett
       hostsFiles: { root, hold: holdFile },
       sandboxes: { enter, nft: (script) => runCommand('nft', ['-f', '-'], script) },
       readSandbox: sandboxReader(enter),
+      sandboxLinks: sandboxLinks(enter, pathOf),
     },
     firewall: { connections: openConnections() },
     probeKernel: (address, signal) => probeKernel(address, ports.service, signal),

@@ -86,6 +86,8 @@ export interface PolicyInForce {
   readonly network: string
   readonly host: string
   readonly mode: 'enforce' | 'observe' | 'none'
+  /** The container has a policy that does not apply here, so its interface is closed, or open by its label. */
+  readonly interface?: 'closed' | 'unfiltered'
   readonly ingress?: readonly EntryInForce[]
   readonly egress?: readonly EntryInForce[]
   /** The names of the stored lists to which each list refers, including the empty ones. */
@@ -115,6 +117,19 @@ export function policyRoutes(
     app.get('/policy', ({ query }, response) =>
       respond(response, show(readRequest('show', requests.policy, query).name)),
     )
+  }
+}
+
+/** Adds the route that lets Compose services run without the lists that they had. It responds with their names. */
+export function releaseRoutes(
+  release: (project: string, service: string | undefined) => Promise<readonly string[]>,
+): Routes {
+  return (app) => {
+    app.post('/policy/release', ...jsonBody, ({ body }, response) => {
+      const { project, service } = readRequest('release', requests.release, body)
+      const done = release(project, service).then((services) => ({ project, services }))
+      return respond(response, done)
+    })
   }
 }
 

@@ -53,6 +53,10 @@ export const requests = {
     name: z.string().min(1, 'must not be empty').max(255).optional(),
     all: flag,
   }),
+  release: z.object({
+    project: z.string().min(1, 'must not be empty').max(255),
+    service: z.string().min(1, 'must not be empty').max(255).optional(),
+  }),
   reset: z.object({
     network: z.string().min(1, 'must not be empty').max(255),
     project: z.string().min(1, 'must not be empty').max(255).optional(),

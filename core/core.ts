@@ -32,7 +32,7 @@ export interface Core {
   readonly sandboxes: Sandboxes
   readonly deletionGuard: DeletionGuard
   readonly docker: DockerMirror
-  readonly containers: Pick<Containers, 'records' | 'inspections' | 'directory' | 'notes'>
+  readonly containers: Omit<Containers, 'identifier' | 'selector'>
   /** The resolver of the names that users type. */
   readonly selector: Containers['selector']
   readonly engineDns: Pick<EngineDns, 'given' | 'daemon' | 'leaksQueries'>

@@ -11,6 +11,9 @@ import type { DeadHosts } from '../topology/liveness.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { handleCni } from './cni/cni.ts'
 import { type Containers, startContainers } from './container/containers.ts'
+import type { Examined } from './container/examine.ts'
+import type { SandboxLinks } from './container/sandbox-links.ts'
+import { checkTask } from './container/task-check.ts'
 import { type DriverState, RecentCalls } from './context.ts'
 import { AttachmentNames } from './dns/attachments.ts'
 import { EngineDns } from './dns/engine-dns.ts'
@@ -48,6 +51,8 @@ export interface ContainerAccess {
   /** The namespaces in which the DNS servers for those names run. */
   readonly sandboxes: Sandboxes
   readonly readSandbox: ReadSandbox
+  /** The interfaces that other drivers have given to containers. */
+  readonly sandboxLinks: SandboxLinks
 }
 
 /** The dependencies of the driver. */
@@ -105,7 +110,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   const { stateDir, dockerSocket } = settings
   const files = access.hostsFiles
   const paths = { stateDir, dockerSocket, root: files.root }
-  const containers = startContainers(scope, { state, docker, engine, ...paths })
+  const containers = startContainers(scope, { ...access, state, docker, engine, ...paths })
   const nameSync = new NameSync(scope, {
     state,
     docker,
@@ -143,16 +148,12 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   followDeferredIpv6(scope, state, docker)
   followReleases(scope, state)
   followExposedPorts(scope, state)
-  const { identifier, records } = containers
-  const isDockerStarting = () => docker.mayBeStarting
+  const { identifier, examiner, records } = containers
   const context = {
     ...state,
-    isDockerStarting,
-    hasRemovedSandbox,
-    identifier,
-    records,
-    engineDns,
-    nameSync,
+    ...{ identifier, examiner, records, engineDns, nameSync, hasRemovedSandbox },
+    isDockerStarting: () => docker.mayBeStarting,
+    checkTask: (task: Examined) => checkTask({ store, client, examiner }, task),
   }
   const cni = (body: unknown) => handleCni({ context, openContainer, names, dns }, body)
   return { context, docker, containers, names, reconciler, engineDns, cni }

@@ -1,4 +1,4 @@
-/** The conversion of the three files that version 0.2.0 had about containers to the file `containers`. */
+/** The migrations of the file `containers`: from the three files of version 0.2.0, and from version 0.3.0. */
 import { closeSync, fsyncSync, openSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
@@ -29,6 +29,7 @@ const containerLine = z.looseObject({
   origins: options.optional(),
   remembered: z.array(z.looseObject({ network: z.string() })),
 })
+const engineLine = z.looseObject({ engine: z.looseObject({}) })
 const newLine = z.union([containerLine, z.object({ engine: z.looseObject({}) })])
 
 type OldLine = z.infer<typeof oldLine>
@@ -69,6 +70,19 @@ export async function migrateContainerRecords(
   // A power failure must not preserve the removals without the new name.
   flushDirectory(stateDir)
   for (const name of oldFiles) rmSync(join(stateDir, name), { force: true })
+}
+
+/**
+ * Notes the time of the upgrade in a file without a format. The containers that were started before it stay as they
+ * are until their next start, even if they would now be refused or closed.
+ */
+export function noteUpgrade(stateDir: string): void {
+  const file = join(stateDir, 'containers')
+  const [first = '', ...others] = readIfExists(file)?.split('\n') ?? []
+  const [line] = readLines(first, engineLine).values
+  if (line === undefined || 'format' in line) return
+  const upgraded = { engine: { ...line.engine, upgradedMs: Date.now() }, format: 10 }
+  writeAtomic(file, toJsonLines([upgraded]) + others.join('\n'), { mode: 0o600, flush: true })
 }
 
 function merge(

@@ -5,7 +5,7 @@
  * The other files of the state directory, and those of the run directory, have only gained optional fields.
  */
 import { errorMessage } from '../values/error.ts'
-import { migrateContainerRecords } from './container-records.ts'
+import { migrateContainerRecords, noteUpgrade } from './container-records.ts'
 import { migrateObservations } from './observations.ts'
 
 /** Old data that cannot be converted. An agent that started without it could leave a container unfiltered. */
@@ -24,6 +24,7 @@ export async function migrateStateDirectory(
 ): Promise<void> {
   try {
     await migrateContainerRecords(stateDir, holdEndpoints)
+    noteUpgrade(stateDir)
     migrateObservations(stateDir)
   } catch (cause) {
     throw new StateMigrationError(

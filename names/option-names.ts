@@ -23,6 +23,14 @@ export const policyOptionNames = {
   observe: 'org.midonet.observe',
 } as const
 
+/** The container label that names the networks on which a container with a list is open on purpose. */
+export const unfilteredLabel = 'org.midonet.unfiltered'
+
+/** Returns the networks in a value of that label. */
+export function readUnfiltered(text = ''): readonly string[] {
+  return text.match(/[\w.-]+/g) ?? []
+}
+
 /** The network option that refuses containers without their own list. */
 export const requirePolicyKey = 'org.midonet.require-policy'
 

@@ -1,6 +1,7 @@
 /** Stored lists and `midonet policy show` as a feature of the agent. */
 
-import { policyRoutes } from '../api/policy.ts'
+import { ApiError } from '../api/error.ts'
+import { policyRoutes, releaseRoutes } from '../api/policy.ts'
 import type { Routes } from '../api/routes.ts'
 import { storedListRoutes } from '../api/stored-lists.ts'
 import type { Core, Feature } from '../core/core.ts'
@@ -31,7 +32,7 @@ export function startPolicy(
   { lookups }: Pick<DnsFeature, 'lookups'>,
 ): Feature {
   const { settings, hostId, store, links, names, docker, containers, selector, forwarding } = core
-  const sources: ShowDependencies = {
+  const sources: Omit<ShowDependencies, 'exposures'> = {
     reader: store,
     hostId,
     names,
@@ -41,11 +42,23 @@ export function startPolicy(
     containers: () =>
       (docker.containers ?? []).map((listed) => withRecord(containers.records, listed)),
     isOwnNetwork: (id) => docker.isOwnNetwork(id),
+    closuresOf: (id) => containers.closures.problemsOf(id),
   }
   const show = async (name: string | undefined) => {
     await docker.refresh()
     await containers.inspections.update(docker.containers ?? [])
-    return listPolicies(sources, name)
+    const records = (docker.containers ?? []).flatMap(({ id }) => containers.records.get(id) ?? [])
+    const examined = await Promise.all(
+      records.map((record) => containers.examiner.examine(record, true)),
+    )
+    const exposures = new Map(examined.map(({ container, exposure }) => [container.id, exposure]))
+    return listPolicies({ ...sources, exposures }, name)
+  }
+  const release = async (project: string, service: string | undefined) => {
+    const released = await containers.release(project, service)
+    if (released.length > 0) return released
+    const subject = service === undefined ? 'no service' : `no service ${service}`
+    throw new ApiError('NOT_FOUND', `${subject} of project ${project} has had a list on this host`)
   }
   const lists = storedListHandlers({
     store,
@@ -56,6 +69,7 @@ export function startPolicy(
   })
   const routes: Routes = (app) => {
     policyRoutes(show)(app)
+    releaseRoutes(release)(app)
     storedListRoutes(lists)(app)
   }
   return { routes }

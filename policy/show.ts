@@ -1,6 +1,7 @@
 /** The policies in force, with the current members of each entry. */
 
 import type { EntryInForce, PolicyInForce } from '../api/policy.ts'
+import type { Exposure } from '../driver/container/exposure.ts'
 import { type Selector, serviceFields } from '../driver/container/select.ts'
 import { networksAround } from '../driver/model/policy/peers.ts'
 import type { RunningContainer } from '../driver/reconcile/inventory.ts'
@@ -45,6 +46,9 @@ export interface ShowDependencies {
   readonly containers: () => readonly RunningContainer[]
   /** Returns whether Docker lists a network with this driver, even if the store lacks it. */
   readonly isOwnNetwork: (id: string) => boolean
+  /** The decisions about those containers by id, and the problems of their interfaces of other drivers. */
+  readonly exposures: ReadonlyMap<string, Exposure>
+  readonly closuresOf: (container: string) => readonly Problem[]
 }
 
 type Matches = NonNullable<EntryInForce['matches']>
@@ -61,11 +65,18 @@ export function listPolicies(
   const owners = new Map<string, ReadonlyMap<string, string>>()
   const containers = dependencies.containers()
   const foreign = listForeign(dependencies, containers, name)
+  const unfiltered = new Set(
+    containers.flatMap(({ id, endpoints: own }) =>
+      own.flatMap((endpoint) =>
+        stateOf(dependencies, id, endpoint.networkName) ? endpoint.id : [],
+      ),
+    ),
+  )
   const endpoints =
     name === undefined
       ? reader
           .list('endpoint')
-          .filter((endpoint) => endpoint.policy ?? findBypassed(reader, endpoint))
+          .filter((one) => unfiltered.has(one.id) || (one.policy ?? findBypassed(reader, one)))
       : select(dependencies, name, foreign.length > 0)
   const configs = new Map(
     containers.flatMap(({ endpoints: own, config }) => own.map(({ id }) => [id, config])),
@@ -92,6 +103,7 @@ export function listPolicies(
         network: displayName(network.id, names),
         host: hostName(endpoint.host),
         mode: policy === undefined ? 'none' : policy.observes === true ? 'observe' : 'enforce',
+        ...(unfiltered.has(id) && { interface: 'unfiltered' }),
         ...(policy?.ingress !== undefined && { ingress: describe('ingress') }),
         ...(policy?.egress !== undefined && { egress: describe('egress') }),
         ...sourcesOf(endpoint),
@@ -123,12 +135,23 @@ function warningsOf(problems: readonly Problem[]): Pick<PolicyInForce, 'warnings
   return warnings.length === 0 ? {} : { warnings }
 }
 
-/** Lists the networks of other drivers on which the options or lists of a local container have no effect. */
+function stateOf(
+  { exposures }: ShowDependencies,
+  container: string,
+  name: string,
+): PolicyInForce['interface'] {
+  const { closed = [], unfiltered = [] } = exposures.get(container) ?? {}
+  if (closed.some(({ network }) => network === name)) return 'closed'
+  return unfiltered.some(({ network }) => network === name) ? 'unfiltered' : undefined
+}
+
+/** Lists the networks of other drivers on which the options or lists of a local container cannot apply. */
 function listForeign(
-  { reader, hostId, selector, isOwnNetwork }: ShowDependencies,
+  dependencies: ShowDependencies,
   containers: readonly RunningContainer[],
   name: string | undefined,
 ): readonly PolicyInForce[] {
+  const { reader, hostId, selector, isOwnNetwork, closuresOf } = dependencies
   const host = hostNamer(reader)(hostId)
   const selected = name === undefined ? undefined : selector.findPast(name, containers)
   return containers.flatMap((container) =>
@@ -139,9 +162,21 @@ function listForeign(
         (selected.kind !== 'network' || network === name)
       if (reader.get('network', endpoint.network) !== undefined || isOwnNetwork(endpoint.network))
         return []
-      const problems = findForeignProblems(reader, container, endpoint)
-      if (problems.length === 0 || (name !== undefined && !isSelected)) return []
-      return [{ container: container.name, network, host, mode: 'none', ...warningsOf(problems) }]
+      const problems = [
+        ...closuresOf(container.id).filter(
+          (problem) => !('network' in problem) || problem.network === network,
+        ),
+        ...findForeignProblems(container, endpoint),
+      ]
+      const isSettled = problems.every(
+        ({ code }) => code !== 'policy-after-upgrade' && code !== 'check-failed',
+      )
+      const state = isSettled ? stateOf(dependencies, container.id, network) : undefined
+      if ((problems.length === 0 && !state) || (name !== undefined && !isSelected)) return []
+      const place = { container: container.name, network, host }
+      return [
+        { ...place, mode: 'none', ...(state && { interface: state }), ...warningsOf(problems) },
+      ]
     }),
   )
 }

@@ -45,7 +45,7 @@ export const containerProblems = {
     )
   },
   'network-label-ignored': (p: { network: string; label: string }) =>
-    `network ${p.network}: label ${p.label} has no effect; create the network again and set it ` +
+    `network ${p.network}: label ${p.label} does not reach the driver; create the network again, and set it ` +
     'with -o or driver_opts',
   'address-pool-exhausted': (p: { network: string; ranges: readonly string[] }) =>
     `network ${p.network}: all addresses of ${p.ranges.join(' and ')} are in use, so no further ` +
@@ -73,16 +73,9 @@ export const containerProblems = {
     (p.isInternal
       ? 'connect the container to a network that is not internal, or remove the port'
       : `if one of its networks has an address of that IP version, ${restart(p)}`),
-  'policy-bypassed': (p: Attachment & { listNetwork?: string }) =>
-    p.listNetwork === undefined
-      ? `container ${p.container}: its network policy does not apply to network ${p.network}, ` +
-        'which has another driver; ' +
-        // Swarm attaches this network for the routing mesh, and it cannot be disconnected.
-        (p.network === 'ingress'
-          ? "publish the service's ports with mode=host"
-          : `run: docker network disconnect ${p.network} ${p.container}`)
-      : `container ${p.container} can bypass its egress list on ${p.listNetwork}, because it has none on ` +
-        `${p.network}; use the label org.midonet.egress, which applies on all networks, or set the option there too`,
+  'policy-bypassed': (p: Attachment & { listNetwork: string }) =>
+    `attachment ${p.container} can bypass its egress list on ${p.listNetwork}, because it has none on ` +
+    `${p.network}; set egress in that network's configuration too`,
   'policy-entry-unused': (p: Attachment & Failure & { direction: string; entry: string }) =>
     `container ${p.container}: the ${p.direction} entry "${p.entry}" on network ${p.network} ` +
     `cannot match, because ${p.reason}`,
@@ -101,9 +94,6 @@ export const containerProblems = {
   'options-ignored': (p: Attachment & { options: readonly string[] }) =>
     `container ${p.container}: ${p.options.join(', ')} has no effect, ` +
     `because network ${p.network} has another driver; ${useDriver}`,
-  'compose-too-old': (p: { container: string; required: string }) =>
-    `container ${p.container} has no policy, and Compose before ${p.required} ignores a service's driver_opts; ` +
-    'write its lists as labels, or remove its dns line if it needs no policy',
   'options-lost': (p: Attachment & Failure) =>
     `container ${p.container} has lost its options on network ${p.network}, ` +
     `and they cannot be restored (${p.reason}); ${recreate}`,

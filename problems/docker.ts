@@ -62,7 +62,7 @@ export const dockerProblems = {
   'label-unknown': (p: Label & { meant?: string }) =>
     `container ${p.container}: label ${p.label} has no effect; ` +
     (p.meant === undefined
-      ? 'the labels are org.midonet.ingress, egress, observe and security-groups, and other settings are driver options'
+      ? 'the labels are org.midonet.ingress, egress, observe, security-groups and unfiltered, and other settings are driver options'
       : `did you mean ${p.meant}?`),
   'label-invalid': (p: Container & Failure) =>
     `container ${p.container}: all traffic is blocked, because its filters cannot be applied: ${p.reason}`,
@@ -79,7 +79,7 @@ export const dockerProblems = {
       ? 'uses the network of another container; move the label to that container'
       : `is not on a MidoNet network; ${useDriver}`),
   'service-label-ignored': (p: { service: string; label: string }) =>
-    `service ${p.service}: label ${p.label} has no effect, because it does not reach the service's containers; ` +
+    `service ${p.service}: label ${p.label} does not reach the service's containers; ` +
     'move it from deploy.labels to labels, or set it with --container-label',
   'label-unavailable': ({ reason }: Failure) =>
     `the labels of containers cannot be read from Docker, so they have no effect (${reason}); ` +
@@ -90,7 +90,7 @@ export const dockerProblems = {
     `container ${p.container}: security group ${p.group} in the label ${groupsLabel} does not exist, ` +
     `so it allows no traffic; create it with: midonet cli -e 'chain create name ${p.group}'`,
   'label-with-policy': (p: Container) =>
-    `container ${p.container}: its network policy applies, and the label ${groupsLabel} does not; ${groupsWithPolicy}`,
+    `container ${p.container}: its lists apply, and its image's label ${groupsLabel} does not; ${groupsWithPolicy}`,
   'security-groups-bypassed': (p: Container) => `container ${p.container}: ${groupsBypassed}`,
 
   'dns-entry-limit': (p: { limit: number; entries: number }) =>

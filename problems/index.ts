@@ -16,6 +16,7 @@ import { diagnosticsProblems } from './diagnostics.ts'
 import { dnsProblems } from './dns.ts'
 import { dockerProblems } from './docker.ts'
 import { encryptionProblems } from './encryption.ts'
+import { exposureProblems } from './exposure.ts'
 import { forwardingProblems } from './forwarding.ts'
 import { gatewayProblems } from './gateway.ts'
 import { hostProblems } from './host.ts'
@@ -47,6 +48,7 @@ const catalog = {
   ...openStackProblems,
   ...dnsProblems,
   ...dockerProblems,
+  ...exposureProblems,
   ...containerProblems,
   ...startProblems,
   ...storedListProblems,

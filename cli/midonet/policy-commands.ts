@@ -1,4 +1,4 @@
-/** The commands `midonet policy show`, `suggest` and `reset`. */
+/** The commands `midonet policy show`, `suggest`, `reset` and `release`. */
 
 import type { Command } from 'commander'
 import type { PolicyInForce, ProjectSuggestion, Suggestion } from '../../api/policy.ts'
@@ -75,6 +75,23 @@ export function addPolicyCommands(program: Command): void {
       const owner = isProject ? `${name} on ` : ''
       for (const { network } of results)
         console.log(`discarded the observed traffic of ${owner}${network}`)
+    })
+
+  addRelease(policy)
+}
+
+function addRelease(policy: Command): void {
+  agentCommand('release', policy)
+    .description('Let Compose services start without the lists of a file that is now left out')
+    .argument('<project>', 'The Compose project')
+    .argument('[service]', 'Release only this service')
+    .action(async (project: string, service: string | undefined, options: PolicyOptions) => {
+      const result = (await withAgent(options, (client) =>
+        client.call('POST', '/policy/release', { project, service }),
+      )) as { readonly services: readonly string[] }
+      if (options.json === true) return printJson(result)
+      for (const name of result.services)
+        console.log(`service ${name} of project ${project} may now start without a list`)
     })
 }
 

@@ -1,7 +1,7 @@
 /** The output of `midonet policy show`. */
 
 import type { EntryInForce, PolicyInForce } from '../../api/policy.ts'
-import { policyOptionNames } from '../../names/option-names.ts'
+import { policyOptionNames, unfilteredLabel } from '../../names/option-names.ts'
 import { joinLines } from '../../text/escape.ts'
 import { table } from '../../text/table.ts'
 import { groupBy } from '../../topology/group-by.ts'
@@ -16,6 +16,8 @@ const modeTexts = {
   enforce: 'enforced',
   observe: 'observe mode, nothing is denied',
   none: 'no policy',
+  closed: 'closed, because no list can apply there',
+  unfiltered: `open on purpose, by the label ${unfilteredLabel}`,
 } as const
 
 /** Formats policies as one section for each container and network. `name` is the filter. */
@@ -40,7 +42,8 @@ export function formatPolicies(policies: readonly PolicyInForce[], name?: string
         `${matchesText(entry, host)}${entry.entry.endsWith('/tls') ? ', by TLS server name' : ''}${sourceText(entry)}`,
       ])
     })
-    const title = `${container} on ${network}${hasHosts ? `, host ${host}` : ''}: ${modeTexts[mode]}`
+    const state = modeTexts[mode === 'none' ? (policy.interface ?? mode) : mode]
+    const title = `${container} on ${network}${hasHosts ? `, host ${host}` : ''}: ${state}`
     const rows = mode === 'none' ? [] : table(first, rest)
     const warnings = (policy.warnings ?? []).map(({ message }) => `warning: ${message}`)
     const notes = policy.isHostDefault ? ["the egress list is the host's default"] : []

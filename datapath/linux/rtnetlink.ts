@@ -99,6 +99,11 @@ export class RouteLinks implements Links {
     return this.#guard(() => readLink(this.#socket, index), ['ENODEV', 'EINVAL'])
   }
 
+  /** Returns the MAC address of a veth's peer in any namespace. */
+  peerMacOf(index: number): number | undefined {
+    return this.#guard(() => readPeerMac(this.#socket, index), ['ENODEV'])
+  }
+
   createVeth({ name, peerName, mac, peerMac, mtu }: VethRequest): void {
     const payload = new PayloadWriter().bytes(linkHeader(0, ifUp, ifUp))
     describeEnd(payload, name, mac, mtu).nest(ifla.info, (info) =>

@@ -18,13 +18,12 @@ import { referrers } from '../../topology/referrers.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { describeVips } from './balancers.ts'
 import { describeNamesakes } from './namesakes.ts'
-import { describeRoutingMesh } from './routing-mesh.ts'
 import type { EndpointStatus, NetworkStatus, Status, StatusSections } from './status.ts'
 
 /** The dependencies of the status. */
 export interface StatusDependencies
   extends Pick<Core, 'settings' | 'hostId' | 'store' | 'names' | 'reconciler'> {
-  readonly docker: Pick<Core['docker'], 'refresh' | 'probe' | 'networks' | 'containers'>
+  readonly docker: Pick<Core['docker'], 'refresh' | 'probe' | 'networks'>
   readonly containers: Pick<Core['containers'], 'notes'>
   readonly forwarding: Pick<Core['forwarding'], 'status'>
   readonly gateway: Pick<Core['gateway'], 'passes'>
@@ -86,7 +85,6 @@ export async function collectStatus(
   const networks = store.list('network').filter(({ host = hostId }) => !local || host === hostId)
   const notes = [
     describeNamesakes(store, hostId, names, docker.networks) ?? [],
-    describeRoutingMesh(store, docker.containers ?? []) ?? [],
     dependencies.containers.notes(),
   ].flat()
   return {

@@ -6,18 +6,14 @@ import type { Problem } from '../../problems/index.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
-import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
-import type { Identifier } from './identify.ts'
+import type { Examiner } from './examine.ts'
 import type { Inspections } from './inspections.ts'
-import { type Container, labelsOf } from './record.ts'
+import { type Container, isOfOldCompose, labelsOf, passingCompose } from './record.ts'
 import type { ContainerRecords } from './records.ts'
 import { isEmpty, lostOptions } from './remembered.ts'
-
-/** The first version of Compose that passes the `driver_opts` of a service. Compose 1 rejects the key. */
-const passingCompose = '2.27.1'
 
 /** The dependencies of the checks. */
 export interface ChecksDependencies {
@@ -25,7 +21,7 @@ export interface ChecksDependencies {
   readonly docker: DockerMirror
   readonly records: ContainerRecords
   readonly inspections: Inspections
-  readonly identifier: Pick<Identifier, 'compare'>
+  readonly examiner: Pick<Examiner, 'examine'>
 }
 
 /** A running container. */
@@ -39,7 +35,7 @@ export function startChecks(
   scope: Scope,
   dependencies: ChecksDependencies,
 ): () => readonly string[] {
-  const { store, docker, records, inspections, identifier } = dependencies
+  const { store, docker, records, inspections, examiner } = dependencies
   const findings = scope.findings()
   const listRunning = () =>
     (docker.containers ?? []).flatMap(({ id, endpoints }): Running | [] => {
@@ -53,12 +49,17 @@ export function startChecks(
     async pass() {
       await inspections.update(docker.containers ?? [])
       const outside = listRunning().filter((running) => hasUnreadLabels(dependencies, running))
-      await pMap(outside, ({ record }) => identifier.compare(record), { concurrency: 8 })
+      const examined = await pMap(outside, ({ record }) => examiner.examine(record), {
+        concurrency: 8,
+      })
+      // The interfaces of the others are closed, or open on purpose.
+      const unrestricted = examined.filter(
+        ({ exposure }) => exposure.restricted.length === 0 || exposure.interfaces.length === 0,
+      )
       const running = listRunning()
       findings.set([
-        ...outside.map(({ record }) => findUnreadLabel(records, record)),
+        ...unrestricted.map(({ container }) => findUnreadLabel(records, container)),
         ...running.flatMap((container) => findLostAliases(dependencies, container)),
-        ...running.map((container) => findDroppedLists(store, container)),
       ])
     },
   })
@@ -103,13 +104,6 @@ function findLostAliases({ store, records }: ChecksDependencies, running: Runnin
   })
 }
 
-function isOfOldCompose({ compose }: Container): boolean {
-  const version = compose?.version ?? ''
-  return (
-    version.startsWith('2.') && version.localeCompare(passingCompose, 'en', { numeric: true }) < 0
-  )
-}
-
 /** Returns undefined if the container is not on a MidoNet network. */
 function isFiltered(store: Reader, { record, endpoints }: Running): boolean | undefined {
   const own = endpoints.flatMap(({ id }) => store.get('endpoint', id) ?? [])
@@ -117,24 +111,12 @@ function isFiltered(store: Reader, { record, endpoints }: Running): boolean | un
   return !isEmpty(labelsOf(record)) || own.some(({ policy }) => policy !== undefined)
 }
 
-/** The only remaining sign of an egress list that an old Compose has dropped is its `dns` line. */
-function findDroppedLists(store: Reader, running: Running): Problem | undefined {
-  const { record } = running
-  const namesProxy = record.config?.dnsServers[0] === dnsProxyAddress
-  if (!namesProxy || !isOfOldCompose(record) || isFiltered(store, running) !== false)
-    return undefined
-  return { code: 'compose-too-old', container: record.name, required: passingCompose }
-}
-
-/** Other lists leave no sign, so each project of an old Compose that has no policy at all gets a note. */
+/** A list without a `dns` line leaves no sign, so each project of an old Compose that has no policy at all gets a note. */
 function describeOldProjects(store: Reader, running: readonly Running[]): readonly string[] {
   const old = running.filter(({ record }) => isOfOldCompose(record))
   const projectsOf = (isMeant: (container: Running) => boolean) =>
     new Set(old.filter(isMeant).flatMap(({ record }) => record.service?.project ?? []))
-  const explained = projectsOf(
-    (container) =>
-      isFiltered(store, container) === true || findDroppedLists(store, container) !== undefined,
-  )
+  const explained = projectsOf((container) => isFiltered(store, container) === true)
   const open = [...projectsOf((container) => isFiltered(store, container) === false)]
   const projects = open.filter((project) => !explained.has(project)).sort()
   return projects.length === 0 ? [] : [describeOldCompose(projects, passingCompose)]

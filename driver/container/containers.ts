@@ -1,15 +1,19 @@
 /** The parts that know this host's Docker containers. */
 import type { Scope } from '../../runtime/scope.ts'
 import type { DriverState } from '../context.ts'
+import type { Sandboxes } from '../dns/server.ts'
 import type { KnownEngine } from '../engine/known-engine.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { startChecks } from './checks.ts'
+import { Closures } from './closures.ts'
 import { DockerDirectory } from './directory.ts'
+import { Examiner } from './examine.ts'
 import { Identifier } from './identify.ts'
 import { Inspections } from './inspections.ts'
 import { Inventory } from './inventory.ts'
 import { PendingEndpoints } from './pending.ts'
 import { ContainerRecords } from './records.ts'
+import type { SandboxLinks } from './sandbox-links.ts'
 import { Selector } from './select.ts'
 
 /** The dependencies of the parts. */
@@ -21,6 +25,8 @@ export interface ContainersDependencies {
   readonly dockerSocket: string
   /** The directory under which the agent sees the host's files, or empty for `/`. */
   readonly root: string
+  readonly sandboxes: Sandboxes
+  readonly sandboxLinks: SandboxLinks
 }
 
 /** The started parts. */
@@ -29,22 +35,45 @@ export interface Containers {
   readonly inspections: Inspections
   readonly directory: DockerDirectory
   readonly identifier: Identifier
+  readonly examiner: Examiner
+  readonly closures: Closures
   readonly selector: Selector
+  /** Lets the services of a project, or one of them, run without the lists that they had. Returns their names. */
+  release(project: string, service: string | undefined): Promise<readonly string[]>
   /** Returns the notes of `midonet status`. */
   readonly notes: () => readonly string[]
 }
 
 /** Starts the parts and their loops. */
 export function startContainers(scope: Scope, dependencies: ContainersDependencies): Containers {
-  const { state, docker, engine, stateDir, dockerSocket, root } = dependencies
+  const { state, docker, engine, stateDir, dockerSocket, root, sandboxes } = dependencies
   const { store } = state
   const records = new ContainerRecords(scope, { store, stateDir })
   const inspections = new Inspections(scope, { docker, store, records })
   const directory = new DockerDirectory(scope, { docker, records, root, dockerSocket })
-  const identifier = new Identifier(scope, { docker, records, directory, engine })
-  new Inventory(scope, { docker, records, directory, identifier })
-  new PendingEndpoints(scope, { state, docker, records, inspections, identifier })
-  const notes = startChecks(scope, { store, docker, records, inspections, identifier })
+  const examiner = new Examiner(scope, { state, docker, records, directory })
+  const identifier = new Identifier(scope, { docker, records, directory, examiner, engine })
+  const shared = { store, docker, records, inspections, examiner }
+  new Inventory(scope, { docker, records, directory, examiner })
+  const pending = new PendingEndpoints(scope, { ...shared, state, identifier })
+  const links = dependencies.sandboxLinks
+  const closures = new Closures(scope, { ...shared, directory, sandboxes, links })
+  const notes = startChecks(scope, shared)
   const selector = new Selector({ reader: store, names: docker.names, records })
-  return { records, inspections, directory, identifier, selector, notes }
+  const release = async (project: string, service: string | undefined) => {
+    const names = examiner.services.release(project, service)
+    await Promise.all([pending.run(), closures.run()])
+    return names
+  }
+  return {
+    records,
+    inspections,
+    directory,
+    identifier,
+    examiner,
+    closures,
+    selector,
+    release,
+    notes,
+  }
 }

@@ -2,15 +2,17 @@
 import { policyOptionNames } from '../../names/option-names.ts'
 import type { Problem } from '../../problems/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
-import { otherEndpointsOf } from '../../topology/policy/in-force.ts'
+import { allowsAllEgress, otherEndpointsOf } from '../../topology/policy/in-force.ts'
+import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Draft, Reader, Store } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
 import { DriverError } from '../error.ts'
-import { bypassesGroups, requireNetwork } from '../model/endpoint/endpoint.ts'
+import { requireNetwork } from '../model/endpoint/endpoint.ts'
 import { hasFilters, hold, refilter, withFilters } from '../model/endpoint/refilter.ts'
 import { isHeld } from '../model/policy/hold.ts'
 import { hostAddressesOf } from '../model/policy/host-peers.ts'
 import { missingGroups } from '../model/policy/security-group.ts'
+import { BypassError } from './exposure.ts'
 import { type Decision, filtersOf, type KnownOwner, type Place, reasonOf } from './filters.ts'
 import type { Owner } from './identify.ts'
 import { labelsOf } from './record.ts'
@@ -28,9 +30,16 @@ export interface Subject {
   readonly isRunning: boolean
 }
 
-/** Returns whether labels or lost options may give an endpoint other filters than it was created with. */
-export function addsFilters({ container, remembered, options = {} }: Owner): boolean {
-  return !isEmpty(labelsOf(container)) || !isEmpty(lostOptions(remembered, options))
+/** Returns whether its container may give an endpoint other filters than it was created with. */
+export function addsFilters({ container, exposure, remembered, options = {} }: Owner): boolean {
+  const { interfaces, restricted, fault } = exposure
+  return (
+    !isEmpty(labelsOf(container)) ||
+    !isEmpty(lostOptions(remembered, options)) ||
+    fault !== undefined ||
+    (restricted.length > 0 && interfaces.length > 1) ||
+    interfaces.some(({ strayLabel }) => strayLabel !== undefined)
+  )
 }
 
 /** Decides about an endpoint, and checks the filters that it lacks. @throws DriverError if it must stay closed */
@@ -49,15 +58,17 @@ export function decide(
   const isUndecided = decision.isClosed && owner.imageFailure?.isTemporary === true
   const isInForce = isRunning && isApplied(store, endpoint, decision)
   if (!isUndecided && !isInForce) {
-    const planned = explainingLoss(decision, () => withFilters(store, endpoint, filters))
-    namingImage(owner, () => checkDns(planned))
+    const plan = () => withFilters(store, endpoint, filters)
+    explainingInheritance(owner, decision, () => {
+      const planned = explainingLoss(decision, plan)
+      namingSource(owner, () => checkDns(planned))
+    })
   }
   if (filters.groupsLabel === undefined) return decision
   const container = owner.container.name
   const problems = missingGroups(store, filters.securityGroups).map(
     (group): Problem => ({ code: 'security-group-missing', container, group }),
   )
-  if (bypassesGroups(place.network)) problems.push({ code: 'security-groups-bypassed', container })
   return { ...decision, problems: [...decision.problems, ...problems] }
 }
 
@@ -104,6 +115,7 @@ function placeOf({ store, defaultEgress }: State, { endpoint, isRunning }: Subje
     otherLists: otherEndpointsOf(store, endpoint)
       .filter((other) => !isHeld(store, other.id))
       .map((other) => other.writtenPolicy ?? other.policy ?? {}),
+    opensEgress: (groups) => groups.some((name) => allowsAllEgress(store, name)),
   }
 }
 
@@ -117,12 +129,38 @@ function explainingLoss({ restored }: Decision, plan: () => Endpoint): Endpoint 
   }
 }
 
-/** The user may not know that the image has a list. */
-function namingImage({ container, options, originOf }: KnownOwner, check: () => void): void {
+/** The user has written no list for this network. */
+function explainingInheritance(
+  { container, network }: Owner,
+  { inherits }: Decision,
+  check: () => void,
+): void {
+  try {
+    check()
+  } catch (error) {
+    if (!(error instanceof DriverError) || inherits !== true) throw error
+    const cause = `network ${network} gets the lists that the container has on its other networks`
+    throw BypassError.of(container.name, `${cause}, and ${reasonOf(error)}`)
+  }
+}
+
+/** The user may not know that the image has a list, or that a hook lacks the `dns` line of its service. */
+function namingSource({ container, options, originOf }: KnownOwner, check: () => void): void {
   const key = policyOptionNames.egress
   try {
     check()
   } catch (error) {
+    if (
+      error instanceof DriverError &&
+      container.hook !== undefined &&
+      container.config?.dnsServers.length === 0
+    )
+      throw BypassError.of(
+        container.name,
+        `a hook of service ${container.service?.name} needs the DNS proxy for the service's policy, but Compose ` +
+          `has not passed its dns line; upgrade Compose to 5.6 or later, or set "dns": ["${dnsProxyAddress}"] ` +
+          'in daemon.json and restart Docker',
+      )
     const isOfImage = key in labelsOf(container) && !(key in options) && originOf(key) !== 'user'
     if (!(error instanceof DriverError) || !isOfImage) throw error
     const message = error.message.replace(key, `the image's label ${key}`)

@@ -6,7 +6,7 @@
  * applies only where it cannot allow more than the container would be allowed without it.
  */
 
-import { policyOptionNames } from '../../names/option-names.ts'
+import { policyOptionNames, unfilteredLabel } from '../../names/option-names.ts'
 import { groupsWithPolicy } from '../../problems/docker.ts'
 import type { Problem } from '../../problems/index.ts'
 import type { Network } from '../../topology/model.ts'
@@ -15,10 +15,12 @@ import { type Direction, directions } from '../../topology/policy/entry.ts'
 import { hasLists, type Policy } from '../../topology/policy/list.ts'
 import { errorMessage } from '../../values/error.ts'
 import { DriverError } from '../error.ts'
+import { bypassesGroups } from '../model/endpoint/endpoint.ts'
 import type { Filters } from '../model/endpoint/refilter.ts'
 import { groupsKey, readEndpointOptions, readGroups } from '../model/options/options.ts'
 import { checkOwnList, effectivePolicy, policyAsWritten } from '../model/policy/effective.ts'
 import { readPolicy } from '../model/policy/options.ts'
+import { BypassError, type Exposure, faultError } from './exposure.ts'
 import type { Owner } from './identify.ts'
 import { filterLabels, hasPrefix, meantLabel } from './label-keys.ts'
 import { labelsOf, type Options } from './record.ts'
@@ -34,6 +36,8 @@ export interface Place {
   readonly defaultEgress: readonly string[] | undefined
   /** The lists of the container on its other networks, as written. */
   readonly otherLists: readonly Policy[]
+  /** Returns whether security groups together allow all egress. */
+  readonly opensEgress: (groups: readonly string[]) => boolean
 }
 
 /** The decision about an endpoint. */
@@ -41,6 +45,8 @@ export interface Decision {
   readonly filters: Filters
   /** Set if the endpoint must be closed although its filters are valid. `problems` has the reason. */
   readonly isClosed: boolean
+  /** Set if `filters` has a list or group of the container's other networks. */
+  readonly inherits?: true
   /** The names of the options that the endpoint has lost, and that `filters` has again. */
   readonly restored: readonly string[]
   readonly problems: readonly Problem[]
@@ -51,6 +57,55 @@ export type KnownOwner = Owner & { readonly options: Options }
 
 /** Decides about an endpoint. @throws DriverError if its container must not start */
 export function filtersOf(owner: KnownOwner, place: Place): Decision {
+  const { exposure, network } = owner
+  const isHere = (one: { readonly network: string }) => one.network === network
+  const isUnfiltered = exposure.unfiltered.some(isHere)
+  const decision = ownFiltersOf(owner, place, isUnfiltered)
+  if (exposure.fault !== undefined) throw faultError(exposure.fault)
+  const label = exposure.interfaces.find(isHere)?.strayLabel
+  if (label !== undefined && !isUnfiltered)
+    throw new BypassError({ code: 'network-label-ignored', network, label: label.slice(0, 80) })
+  return decision.isClosed || isUnfiltered
+    ? decision
+    : inheriting(decision, exposure, place, network)
+}
+
+/** Adds the container's other lists or groups to an endpoint that has none, so that it is no way around them. */
+function inheriting(decision: Decision, exposure: Exposure, place: Place, name: string): Decision {
+  const { filters } = decision
+  const { container, lists, groups } = exposure
+  const here = effectivePolicy(filters.policy, place.network)
+  const refuse = (cause: string, remedy: string) => {
+    const open = `leave it open with "labels: { ${unfilteredLabel}: ${name} }"`
+    return BypassError.of(container, `network ${name} would bypass ${cause}; ${remedy}, or ${open}`)
+  }
+  if (here?.observes === true) return decision
+  if (filters.securityGroups.length > 0 || filters.groupsLabel !== undefined) {
+    const isOpen = !place.network.internal && place.opensEgress(filters.securityGroups)
+    if (lists.egress === undefined || !isOpen) return decision
+    throw refuse(
+      "the container's egress list, because its security groups there allow all egress",
+      'add egress rules',
+    )
+  }
+  const missing = directions.filter((direction) => here?.[direction] === undefined)
+  const taken = missing.filter((direction) => lists[direction] !== undefined)
+  const policy = { ...filters.policy, ...Object.fromEntries(taken.map((one) => [one, lists[one]])) }
+  const [open, second] = missing.filter((direction) => !taken.includes(direction))
+  if (groups.length === 0 || open === undefined)
+    return taken.length === 0
+      ? decision
+      : { ...decision, inherits: true, filters: { ...filters, policy } }
+  if (second !== undefined)
+    return { ...decision, inherits: true, filters: { ...filters, securityGroups: groups } }
+  throw refuse(
+    "the container's security groups, because it has a list for only one direction",
+    `set ${policyOptionNames[open]} there too`,
+  )
+}
+
+/** On a network that is open on purpose, the labels are checked but do not apply. */
+function ownFiltersOf(owner: KnownOwner, place: Place, isUnfiltered: boolean): Decision {
   const lost = lostOptions(owner.remembered, owner.options)
   const restored = Object.keys(lost)
   const { policy: own, securityGroups, rates } = readEndpointOptions({ ...lost, ...owner.options })
@@ -59,8 +114,12 @@ export function filtersOf(owner: KnownOwner, place: Place): Decision {
   if (unknownOrigin !== undefined && owner.imageFailure?.isTemporary !== false)
     return { filters: given, isClosed: true, restored, problems: [unknownOrigin] }
   const { user, image } = splitLabels(owner)
-  const problems = [...checkKeys(owner, user), ...findIgnoredObserve(owner, own, image)]
+  const problems = [...checkKeys(owner, user), ...findIgnored(owner, own, image)]
   const labelled = readLabels(() => readPolicy(user))
+  if (isUnfiltered) {
+    checkOwnList(own, place.network)
+    return { filters: given, isClosed: false, restored, problems }
+  }
   const chosen = {
     ingress: own.ingress ?? labelled.ingress,
     egress: own.egress ?? labelled.egress,
@@ -87,7 +146,7 @@ export function reasonOf(error: unknown): string {
 }
 
 function findUnknownOrigin({ container, originOf, imageFailure }: Owner): Problem | undefined {
-  const matters = (key: string) => filterLabels.includes(key) || isMisspelled(key)
+  const matters = (key: string) => filterLabels.includes(meantLabel(key) ?? key)
   const label = Object.keys(labelsOf(container)).find((key) => matters(key) && !originOf(key))
   if (label === undefined) return undefined
   const reason = imageFailure?.reason ?? 'the records of containers cannot be read'
@@ -124,10 +183,15 @@ function checkKeys({ container }: Owner, user: Options): readonly Problem[] {
     })
 }
 
-function findIgnoredObserve({ container }: Owner, own: Policy, image: Options): readonly Problem[] {
-  const label = policyOptionNames.observe
-  const isIgnored = label in image && own.observes === undefined
-  return isIgnored ? [{ code: 'label-from-image', container: container.name, label }] : []
+/** An image's labels never open anything. */
+function findIgnored({ container }: Owner, own: Policy, image: Options): readonly Problem[] {
+  const opening = [
+    unfilteredLabel,
+    ...(own.observes === undefined ? [policyOptionNames.observe] : []),
+  ]
+  return opening
+    .filter((label) => label in image)
+    .map((label) => ({ code: 'label-from-image', container: container.name, label }))
 }
 
 /** Runs a parser of options on labels, and names the label in its error. */
@@ -190,9 +254,14 @@ function withGroupsLabel(decision: Decision, owner: Owner, network: Network): De
     problems: [...decision.problems, problem],
   })
   const closing = (problem: Problem) => ({ ...reporting(problem), isClosed: true })
-  if (hasLists(effectivePolicy(decision.filters.policy, network)))
+  const policy = effectivePolicy(decision.filters.policy, network)
+  const isOfUser = owner.originOf(groupsKey) === 'user'
+  if (isOfUser && hasLists(policy)) throw BypassError.of(container, groupsWithPolicy)
+  if (isOfUser && bypassesGroups(network))
+    throw new BypassError({ code: 'security-groups-bypassed', container })
+  if (directions.every((direction) => policy?.[direction] !== undefined))
     return reporting({ code: 'label-with-policy', container })
-  if (owner.originOf(groupsKey) !== 'user')
+  if (!isOfUser)
     return closing(
       findUnknownOrigin(owner) ?? { code: 'label-from-image', container, label: groupsKey },
     )

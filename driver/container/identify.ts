@@ -6,10 +6,8 @@
  *   Docker is starting    its database of networks names the container, as it does while a request fails
  *   neither               the container is unknown, and pending.ts takes over
  */
-import { LRUCache } from 'lru-cache'
 import type { Problem } from '../../problems/index.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { orAfter } from '../../runtime/wait.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { errorMessage } from '../../values/error.ts'
 import type { DockerContainer } from '../engine/docker.ts'
@@ -17,6 +15,7 @@ import type { KnownEngine } from '../engine/known-engine.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { DriverError } from '../error.ts'
 import type { DockerDirectory } from './directory.ts'
+import type { Examined, Examiner } from './examine.ts'
 import { filterLabels } from './label-keys.ts'
 import {
   attachmentOn,
@@ -27,34 +26,16 @@ import {
   withEndpoint,
 } from './record.ts'
 import type { ContainerRecords } from './records.ts'
-import type { Origin } from './records-file.ts'
-import { lostOptions, protectionsOf } from './remembered.ts'
-
-/** The limits of the identification. */
-export const limits = {
-  /** How long Join waits for Docker to name the container, and then to describe its image. */
-  waitMs: 2_000,
-  /** The number of endpoints whose options are kept from CreateEndpoint. */
-  options: 4_096,
-} as const
-
-/** The reason why a container could not be compared with its image. */
-export interface ImageFailure {
-  readonly reason: string
-  readonly isTemporary: boolean
-}
+import { lostOptions } from './remembered.ts'
 
 /** The container of an endpoint, with all that decides about the endpoint's filters. */
-export interface Owner {
-  readonly container: Container
+export interface Owner extends Examined {
   /** The name of the endpoint's network. */
   readonly network: string
   /** The endpoint's own options. They are unknown if a previous agent has created the endpoint. */
   readonly options: Options | undefined
   /** The options that the container has had on this network. */
   readonly remembered: Options
-  readonly originOf: (label: string) => Origin | undefined
-  readonly imageFailure: ImageFailure | undefined
 }
 
 /** An endpoint whose container Docker has not named. */
@@ -70,6 +51,7 @@ export interface IdentifierDependencies {
   readonly docker: DockerMirror
   readonly records: ContainerRecords
   readonly directory: DockerDirectory
+  readonly examiner: Examiner
   readonly engine: Pick<KnownEngine, 'mayExist'>
 }
 
@@ -83,12 +65,6 @@ interface Found {
 export class Identifier {
   readonly #scope: Scope
   readonly #dependencies: IdentifierDependencies
-  readonly #options = new LRUCache<string, Options>({
-    maxSize: limits.options,
-    sizeCalculation: () => 1,
-  })
-  /** The number of pending requests that have exceeded `limits.waitMs`. Join then sends no further one. */
-  #overdue = 0
   /** The failure of the last request on a host that has never had access to Docker. */
   #unavailable: Problem | undefined
 
@@ -99,30 +75,20 @@ export class Identifier {
     scope.addProblems('the labels', () => [docker.hasResponded ? undefined : this.#unavailable])
   }
 
-  /** Notes the options of a new endpoint, which Join does not repeat. */
-  noteOptions(endpoint: string, options: Readonly<Record<string, unknown>>): void {
-    this.#options.set(endpoint, protectionsOf(options))
-  }
-
-  /** Returns whether this agent has created an endpoint, and still knows its options. */
-  hasOptions(endpoint: string): boolean {
-    return this.#options.has(endpoint)
-  }
-
   /** Identifies the container of a joining endpoint. The waits are bounded. @throws DriverError code `NOT_READY` */
   async identify(endpoint: Endpoint): Promise<Owner | Unknown> {
-    const { records, directory } = this.#dependencies
+    const { records, directory, examiner } = this.#dependencies
     if (!records.isLoaded) throw unavailableRecords('read')
     const early = directory.mayBeStarting ? this.#findInFiles(endpoint) : undefined
     const response = early ?? (await this.#ask(endpoint))
     const found = typeof response === 'string' ? this.#findInFiles(endpoint) : response
     if (found === undefined) return this.#unknown(endpoint, response === 'no response')
     const container = this.#record(endpoint, found)
-    const imageFailure = await this.#compareInTime(container)
+    const examined = await examiner.examine(container, true)
     // At the next boot, only this record may show that an endpoint has to wait for its labels.
     if (filterLabels.some((key) => key in labelsOf(container)) && !records.save())
       throw unavailableRecords('written')
-    return this.#ownerOf(endpoint, { ...found, container }, imageFailure)
+    return this.ownerOf(endpoint, found.network, examined)
   }
 
   /** Returns the owner of an endpoint that a listing shows. The wait is bounded. Never rejects. */
@@ -133,53 +99,34 @@ export class Identifier {
       known && hasEndpoint
         ? known
         : this.#record(endpoint, { container: this.#complete(endpoint, listed), network })
-    return this.#ownerOf(endpoint, { container, network }, await this.compare(container))
+    return this.ownerOf(endpoint, network, await this.#dependencies.examiner.examine(container))
   }
 
-  /** Compares a container with its image, unless the origins of its labels are known. Never rejects. */
-  async compare(container: Container): Promise<ImageFailure | undefined> {
-    const { docker, records } = this.#dependencies
-    if (!this.#needsImage(container)) return undefined
-    const comparing = docker.client.imageLabels(container.image).then(
-      (labels) => {
-        if (labels === undefined)
-          return { reason: 'Docker no longer has that image', isTemporary: !records.isLoaded }
-        return void records.compare(container, labels)
-      },
-      (error: unknown) => ({ reason: errorMessage(error), isTemporary: true }),
-    )
-    const result = await this.#waitFor(comparing)
-    return result === 'no response' ? lateImage : result
-  }
-
-  #needsImage(container: Container): boolean {
-    const { records } = this.#dependencies
-    return Object.keys(labelsOf(container)).some((key) => !records.originOf(container.id, key))
-  }
-
-  async #compareInTime(container: Container): Promise<ImageFailure | undefined> {
-    return this.#overdue > 0 && this.#needsImage(container) ? lateImage : this.compare(container)
-  }
-
-  async #waitFor<Result>(request: Promise<Result>): Promise<Result | 'no response'> {
-    const result = await orAfter(limits.waitMs, request, 'no response' as const, this.#scope.clock)
-    if (result !== 'no response') return result
-    this.#overdue++
-    void request.then(() => this.#overdue--)
-    return result
+  /** Returns an examined container as the owner of its endpoint on a network. */
+  ownerOf({ id }: Endpoint, network: string, examined: Examined): Owner {
+    const { records, examiner } = this.#dependencies
+    const { container } = examined
+    const attachment = container.networks.find(({ endpoint }) => endpoint === id)
+    return {
+      ...examined,
+      network,
+      options: attachment ? examiner.optionsOf(attachment) : examiner.notedOptions(id),
+      remembered: records.rememberedOf(container, network),
+    }
   }
 
   async #ask(endpoint: Endpoint): Promise<Found | 'no response' | 'failed'> {
-    const { docker, directory } = this.#dependencies
-    if (this.#overdue > 0) return 'no response'
+    const { docker, directory, examiner } = this.#dependencies
+    if (examiner.isOverdue) return 'no response'
     const asking = Promise.all([
       docker.client.ownerOf(endpoint.network, endpoint.id),
       directory.refresh(),
+      examiner.loadNetworks([{ id: endpoint.network, name: '' }]),
     ]).then(
       ([owner]) => owner,
       (error: unknown) => this.#noteFailure(endpoint, error),
     )
-    const owner = await this.#waitFor(asking)
+    const owner = await examiner.waitFor(asking)
     if (owner === undefined) return 'failed'
     if (owner === 'no response') return owner
     return { container: this.#complete(endpoint, owner.container), network: owner.network }
@@ -208,7 +155,10 @@ export class Identifier {
     const networks = known.networks.filter(
       (attachment) => attachment.id !== network || ['', id].includes(attachment.endpoint),
     )
-    return { ...known, networks }
+    const unjoined = readListed(listed).networks.filter(
+      ({ name }) => !networks.some((attachment) => attachment.name === name),
+    )
+    return { ...known, networks: [...networks, ...unjoined] }
   }
 
   #findInFiles(endpoint: Endpoint): Found | undefined {
@@ -228,27 +178,13 @@ export class Identifier {
     return joined
   }
 
-  #ownerOf({ id }: Endpoint, found: Found, imageFailure: ImageFailure | undefined): Owner {
-    const { records } = this.#dependencies
-    const { container, network } = found
-    const described = container.networks.find(({ endpoint }) => endpoint === id)?.options
-    return {
-      container,
-      network,
-      options: this.#options.get(id) ?? (described && protectionsOf(described)),
-      remembered: records.rememberedOf(container, network),
-      originOf: (label) => records.originOf(container.id, label),
-      imageFailure,
-    }
-  }
-
   /**
    * A new container has no record yet, so it may have any label. A starting Docker has no new containers, and only the
    * records count. Docker reports no event when a stopped container gets a network, so a label counts on all networks.
    */
   #unknown({ id, network: networkId }: Endpoint, isSilent: boolean): Unknown {
-    const { docker, records, directory } = this.#dependencies
-    const options = this.#options.get(id)
+    const { docker, records, directory, examiner } = this.#dependencies
+    const options = examiner.notedOptions(id)
     const unknown = { container: undefined, options }
     if (this.#isUnavailable) return { ...unknown, mayBeFiltered: false }
     if (!isSilent || !directory.mayBeStarting) return { ...unknown, mayBeFiltered: true }
@@ -264,11 +200,6 @@ export class Identifier {
     )
     return { ...unknown, mayBeFiltered }
   }
-}
-
-const lateImage: ImageFailure = {
-  reason: 'Docker did not describe that image in time',
-  isTemporary: true,
 }
 
 function unavailableRecords(verb: 'read' | 'written'): DriverError {

@@ -10,7 +10,7 @@ import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerEvent } from '../engine/docker-events.ts'
 import { type DockerMirror, dockerProblem } from '../engine/mirror.ts'
 import type { DockerDirectory } from './directory.ts'
-import type { Identifier } from './identify.ts'
+import type { Examiner } from './examine.ts'
 import { type Container, readContainer, readListed } from './record.ts'
 import type { ContainerRecords } from './records.ts'
 
@@ -21,7 +21,7 @@ export interface InventoryDependencies {
   readonly docker: DockerMirror
   readonly records: ContainerRecords
   readonly directory: DockerDirectory
-  readonly identifier: Pick<Identifier, 'compare'>
+  readonly examiner: Pick<Examiner, 'compare'>
 }
 
 /** Adds new containers to the records, and removes the deleted ones. */
@@ -63,14 +63,14 @@ export class Inventory {
   }
 
   async #follow(id: string, action: string): Promise<void> {
-    const { records, directory, identifier } = this.#dependencies
+    const { records, directory, examiner } = this.#dependencies
     if (action === 'destroy') return records.forget(id)
     // The files lack an endpoint that the container is joining now.
     const known = action === 'create' ? records.get(id) : undefined
     const container = known ?? directory.read(id) ?? (await this.#describe(id))
     if (container === undefined) return
     if (known === undefined) records.put(container)
-    await identifier.compare(container)
+    await examiner.compare(container)
   }
 
   async #readAll(): Promise<void> {
@@ -90,7 +90,7 @@ export class Inventory {
 
   /** Without Docker's directory, only the containers of Compose are worth a request. */
   async #add(listed: DockerContainer): Promise<void> {
-    const { records, directory, identifier } = this.#dependencies
+    const { records, directory, examiner } = this.#dependencies
     const { id, name, endpoints } = listed
     if (records.get(id)?.name !== name) {
       const summary = readListed(listed)
@@ -99,7 +99,7 @@ export class Inventory {
       if (described !== undefined && records.get(id)?.name !== name) records.put(described)
     }
     const container = records.get(id)
-    if (container !== undefined) await identifier.compare(container)
+    if (container !== undefined) await examiner.compare(container)
   }
 
   async #describe(id: string): Promise<Container | undefined> {

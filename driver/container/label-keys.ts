@@ -1,13 +1,25 @@
 /** The keys of the container labels that MidoNet reads, and the keys that a user has probably meant as one of them. */
-import { containerOptionNames, policyOptionNames } from '../../names/option-names.ts'
+import {
+  containerOptionNames,
+  policyOptionNames,
+  unfilteredLabel,
+} from '../../names/option-names.ts'
 import { closest } from '../../text/typing.ts'
 
 const prefix = 'org.midonet.'
 
-/** The labels that filter a container. */
-export const filterLabels: readonly string[] = [
-  ...Object.values(policyOptionNames),
+/** The labels and options that restrict a container. */
+export const listKeys: readonly string[] = [
+  policyOptionNames.ingress,
+  policyOptionNames.egress,
   containerOptionNames.securityGroups,
+]
+
+/** The labels that decide about a container's filters. */
+export const filterLabels: readonly string[] = [
+  ...listKeys,
+  policyOptionNames.observe,
+  unfilteredLabel,
 ]
 
 const words = filterLabels.map((key) => key.slice(prefix.length))

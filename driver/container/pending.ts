@@ -16,7 +16,7 @@ import { isHoldChain } from '../../topology/generated.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { type Direction, directions } from '../../topology/policy/entry.ts'
 import { referrers } from '../../topology/referrers.ts'
-import type { Change } from '../../topology/store/store.ts'
+import type { Change, Reader } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
 import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
@@ -34,10 +34,12 @@ import {
   LostOptionsError,
   repairOf,
 } from './decide.ts'
+import type { Examiner } from './examine.ts'
+import { BypassError } from './exposure.ts'
 import { type KnownOwner, reasonOf } from './filters.ts'
 import type { Identifier } from './identify.ts'
 import type { Inspections } from './inspections.ts'
-import { labelsOf } from './record.ts'
+import { labelsOf, type Options } from './record.ts'
 import type { ContainerRecords } from './records.ts'
 
 /** The intervals of the loop. */
@@ -58,6 +60,7 @@ export interface PendingDependencies {
   readonly records: ContainerRecords
   readonly inspections: Inspections
   readonly identifier: Identifier
+  readonly examiner: Examiner
 }
 
 /** The result for one endpoint. */
@@ -67,6 +70,8 @@ interface Outcome {
   readonly awaits?: 'docker' | 'topology'
   /** Set if the endpoint's options are unknown, so that there is no decision. */
   readonly isUndecided?: boolean
+  /** The endpoints that the container had at the time. */
+  readonly among?: string
 }
 
 /** An endpoint in a listing. */
@@ -81,7 +86,7 @@ export class PendingEndpoints {
   readonly #dependencies: PendingDependencies
   readonly #findings: Findings
   readonly #loop: Loop
-  /** The last results by endpoint id. Labels never change, so most endpoints are decided once. */
+  /** The last results by endpoint id. Labels never change, so an endpoint is decided again only for another network. */
   readonly #outcomes = new Map<string, Outcome>()
 
   constructor(scope: Scope, dependencies: PendingDependencies) {
@@ -98,6 +103,11 @@ export class PendingEndpoints {
       pass: () => this.#pass(),
     })
     scope.onCheck(() => this.#loop.run())
+  }
+
+  /** Decides about the closed endpoints again. Never rejects. */
+  run(): Promise<void> {
+    return this.#loop.run()
   }
 
   #concerns({ kind, id, value, before }: Change): boolean {
@@ -119,7 +129,7 @@ export class PendingEndpoints {
       .filter(({ id }) => store.get('endpoint', id)?.host === host)
     const failures: unknown[] = []
     await pMap(
-      listed.filter(({ id }) => this.#isDue(id)),
+      listed.filter((endpoint) => this.#isDue(endpoint)),
       (endpoint) => this.#follow(endpoint).catch((error) => failures.push(error)),
       { concurrency: limits.concurrency },
     )
@@ -139,9 +149,10 @@ export class PendingEndpoints {
     return isWaiting || !records.isLoaded ? limits.retryMs : idle
   }
 
-  #isDue(id: string): boolean {
+  #isDue({ id, container }: Listed): boolean {
     const outcome = this.#outcomes.get(id)
-    return !outcome || outcome.awaits !== undefined || isHeld(this.#dependencies.state.store, id)
+    const isCurrent = outcome?.among === endpointsOf(container) && outcome.awaits === undefined
+    return !isCurrent || isHeld(this.#dependencies.state.store, id)
   }
 
   /** The wait for labels and the wait for lost options have separate codes. */
@@ -156,7 +167,7 @@ export class PendingEndpoints {
   }
 
   async #follow({ id, network, container }: Listed): Promise<void> {
-    const { state, identifier } = this.#dependencies
+    const { state, identifier, examiner } = this.#dependencies
     const { store, locks } = state
     const before = store.get('endpoint', id)
     const owner = before && (await identifier.ofListed(before, container, network))
@@ -165,21 +176,31 @@ export class PendingEndpoints {
       if (owner === undefined || endpoint === undefined) return
       const { options } = owner
       // The options of any other endpoint were applied by the agent that has created it.
-      const isInDoubt = addsFilters(owner) || identifier.hasOptions(id) || isHeld(store, id)
+      const isInDoubt =
+        addsFilters(owner) ||
+        examiner.notedOptions(id) !== undefined ||
+        isHeld(store, id) ||
+        mayHaveInherited(store, endpoint, options)
       const outcome: Outcome = !isInDoubt
         ? { problems: [] }
         : options === undefined
           ? { problems: [], awaits: 'docker', isUndecided: true }
           : await this.#apply(endpoint, { ...owner, options })
-      this.#outcomes.set(id, { isUndecided: false, ...outcome })
+      const among = endpointsOf(container)
+      const awaits = owner.isUncertain && ({ awaits: 'docker' } as const)
+      this.#outcomes.set(id, { isUndecided: false, among, ...awaits, ...outcome })
     })
   }
 
   async #apply(endpoint: Endpoint, owner: KnownOwner): Promise<Outcome> {
-    const { state } = this.#dependencies
+    const { state, records } = this.#dependencies
     const { store, report } = state
     const network = requireNetwork(store, endpoint.network)
     const isClosed = isHeld(store, endpoint.id)
+    const isExempt = !isClosed && records.isExempt(owner.container)
+    const notice = (reason: string): Outcome => ({
+      problems: [{ code: 'policy-after-upgrade', container: owner.container.name, reason }],
+    })
     try {
       const decision = decide(state, { endpoint, isRunning: true }, owner, (planned) =>
         checkProxyUse(store, planned, network, owner.container),
@@ -197,6 +218,10 @@ export class PendingEndpoints {
       )
         return { problems: problems.map(notBlocked), ...awaits }
       if (isApplied(store, endpoint, decision)) return { problems, ...awaits }
+      if (isExempt && decision.inherits)
+        return notice(
+          `network ${owner.network} then gets the lists that it has on its other networks`,
+        )
       await store.transact((draft) => {
         const current = draft.get('endpoint', endpoint.id)
         if (current !== undefined) applyDecision(draft, state, current, decision)
@@ -206,11 +231,31 @@ export class PendingEndpoints {
       return { problems, ...awaits }
     } catch (error) {
       if (!(error instanceof DriverError)) throw error
+      if (isExempt && error instanceof BypassError) return notice(reasonOf(error))
       if (!isClosed && !addsFilters(owner)) return { problems: [], awaits: 'topology' }
       if (!isClosed) await holdEndpoints(store, [endpoint.id])
       return { problems: [refusalOf(owner, error)], awaits: 'topology' }
     }
   }
+}
+
+function endpointsOf({ endpoints }: DockerContainer): string {
+  return `${endpoints.map(({ id }) => id).sort()}`
+}
+
+/** Returns whether an endpoint has a filter that neither its options nor the defaults explain. */
+function mayHaveInherited(
+  reader: Reader,
+  endpoint: Endpoint,
+  options: Options | undefined,
+): boolean {
+  const { policy, writtenPolicy, securityGroups } = endpoint
+  const given = { ...reader.get('network', endpoint.network)?.options, ...options }
+  const isUnexplained = (direction: Direction) =>
+    policy?.[direction] !== undefined &&
+    !(policyOptionNames[direction] in given) &&
+    !(direction === 'egress' && writtenPolicy?.isHostDefault)
+  return directions.some(isUnexplained) || (securityGroups !== undefined && !(groupsKey in given))
 }
 
 /** Returns whether an endpoint has a filter of each kind that its container has a label for. */
@@ -231,6 +276,7 @@ function notBlocked(problem: Problem): Problem {
 function refusalOf(owner: KnownOwner, error: DriverError): Problem {
   const { network } = owner
   const container = owner.container.name
+  if (error instanceof BypassError) return error.problem
   if (error instanceof LostOptionsError)
     return { code: 'options-lost', container, network, reason: error.reason }
   return { code: 'label-invalid', container, reason: reasonOf(error) }

@@ -1,6 +1,6 @@
 /**
  * A Docker container as the agent knows it, and its parsers for Docker's API and files. Only this file reads the labels
- * of Compose. An image can set any label, so those labels select what commands display, and never what a list matches.
+ * of Compose. An image can set any label, so those labels never decide what a list matches.
  */
 import { z } from 'zod'
 import { jobLabel, jobNetworkName, jobServiceLabel } from '../../names/job.ts'
@@ -30,6 +30,16 @@ export interface Attachment {
   readonly options: Options | undefined
   /** The MAC address that the container's settings request. */
   readonly fixedMac?: string
+  /** The gateways of the network, while the container runs. */
+  readonly gateways?: readonly string[]
+}
+
+/** The Compose files from which a service's container was created. */
+export interface ComposeSource {
+  readonly project: string
+  readonly service: string
+  readonly directory: string
+  readonly files: readonly string[]
 }
 
 /** A port that the user asked Docker to publish. */
@@ -68,6 +78,10 @@ export interface Container {
   readonly createdMs: number
   /** The Unix time of its last start in milliseconds. Absent if Docker has only listed the container. */
   readonly startedMs?: number
+  /** The name or id of the network on which it was created. */
+  readonly createdOn?: string
+  /** The path of its network namespace. While the container is stopped or starting, that is of its previous run. */
+  readonly sandbox?: string
   /** MidoNet's labels, and those that look like them. Read them with `labelsOf`. */
   readonly labels: Options
   /** The label with which `midonet run` names a job. */
@@ -77,10 +91,21 @@ export interface Container {
   readonly service: Service | undefined
   /** Present if Compose has created the container or its original. `hash` is that of the service's configuration. */
   readonly compose?: { readonly hash: string; readonly version: string; readonly isOneOff: boolean }
+  readonly source?: ComposeSource
+  /** Present for a hook of Compose. It has the volumes of its service's container, which is among these ids. */
+  readonly hook?: { readonly volumesFrom: readonly string[] }
+  /** The id of the Swarm service whose task it is. */
+  readonly swarmService?: string
   /** Undefined if Docker has only listed the container. */
   readonly config: HostConfig | undefined
   readonly networks: readonly Attachment[]
 }
+
+/** The labels of Compose that prove who has created a container, unless its image has the same value. */
+export const composeMarks = {
+  service: 'com.docker.compose.config-hash',
+  hook: 'com.docker.compose.hook',
+} as const
 
 const text = z.string().nullish()
 const texts = z.array(z.string()).nullish()
@@ -92,6 +117,7 @@ const hostConfigSchema = z.object({
   Dns: texts,
   DnsSearch: texts,
   ExtraHosts: texts,
+  VolumesFrom: texts,
   PublishAllPorts: z.boolean().nullish(),
   PortBindings: z
     .record(z.string(), z.array(z.object({ HostIp: text, HostPort: text })).nullish())
@@ -102,6 +128,8 @@ const attachmentSchema = z.object({
   NetworkID: text,
   EndpointID: text,
   DesiredMacAddress: text,
+  Gateway: text,
+  IPv6Gateway: text,
   Aliases: texts,
   DNSNames: texts,
   DriverOpts: options,
@@ -122,7 +150,10 @@ const descriptionSchema = z.object({
     .nullish(),
   HostConfig: hostConfigSchema.nullish(),
   NetworkSettings: z
-    .object({ Networks: z.record(z.string(), attachmentSchema.nullish()).nullish() })
+    .object({
+      SandboxKey: text,
+      Networks: z.record(z.string(), attachmentSchema.nullish()).nullish(),
+    })
     .nullish(),
 })
 
@@ -139,6 +170,7 @@ export function readContainer(id: string, description: unknown): Container {
     // Docker 24 and earlier list only aliases.
     const aliases = [...(settings?.DNSNames ?? []), ...(settings?.Aliases ?? [])]
     const names = [name, ...swarmNamesOf(name, labels, network), ...aliases, id.slice(0, 12)]
+    const gateways = [settings?.Gateway, settings?.IPv6Gateway].flatMap((address) => address || [])
     return {
       id: settings?.NetworkID ?? '',
       name: network,
@@ -146,6 +178,7 @@ export function readContainer(id: string, description: unknown): Container {
       names: [...new Set(names)].filter((alias) => alias !== ''),
       options: settings?.DriverOpts ?? {},
       ...(fixedMac && { fixedMac }),
+      ...(gateways.length > 0 && { gateways }),
     }
   })
   return {
@@ -154,7 +187,9 @@ export function readContainer(id: string, description: unknown): Container {
     image: Image ?? '',
     createdMs: Date.parse(Created ?? ''),
     ...(State?.StartedAt && { startedMs: Date.parse(State.StartedAt) }),
-    ...readLabels(name, labels),
+    ...(HostConfig?.NetworkMode && { createdOn: HostConfig.NetworkMode }),
+    ...(NetworkSettings?.SandboxKey && { sandbox: NetworkSettings.SandboxKey }),
+    ...readLabels(name, labels, HostConfig?.VolumesFrom ?? []),
     config: HostConfig ? hostConfigOf(HostConfig, Config?.ExposedPorts ?? {}) : undefined,
     networks,
   }
@@ -162,16 +197,20 @@ export function readContainer(id: string, description: unknown): Container {
 
 /** Returns what a listing shows of a container. */
 export function readListed(listed: DockerContainer): Container {
-  const { id, name, image, createdMs = Number.NaN, labels, endpoints } = listed
-  const networks = endpoints.map(({ id: endpoint, network, networkName }) =>
-    undescribed(name, { id: network, name: networkName, endpoint }),
-  )
+  const { id, name, image, createdMs = Number.NaN, createdOn, labels, endpoints } = listed
+  const networks = [
+    ...endpoints.map(({ id: endpoint, network, networkName }) =>
+      undescribed(name, { id: network, name: networkName, endpoint }),
+    ),
+    ...(listed.unjoined ?? []).map((network) => undescribed(name, { ...network, endpoint: '' })),
+  ]
   return {
     id,
     name,
     image,
     createdMs,
-    ...readLabels(name, labels),
+    ...(createdOn && { createdOn }),
+    ...readLabels(name, labels, []),
     config: undefined,
     networks,
   }
@@ -218,6 +257,17 @@ export function isStopped(description: unknown): boolean {
   return stateSchema.safeParse(description).success
 }
 
+/** The first version of Compose that passes the `driver_opts` of a service. Compose 1 rejects the key. */
+export const passingCompose = '2.27.1'
+
+/** Returns whether a version of Compose that drops the `driver_opts` of a service has created a container. */
+export function isOfOldCompose({ compose }: Container): boolean {
+  const version = compose?.version ?? ''
+  return (
+    version.startsWith('2.') && version.localeCompare(passingCompose, 'en', { numeric: true }) < 0
+  )
+}
+
 /** Returns the version of Compose that has created a network. */
 export function composeVersionOf({ labels }: Pick<DockerNetwork, 'labels'>): string | undefined {
   return labels?.['com.docker.compose.version']
@@ -239,24 +289,35 @@ export function composeNetworkOf({
 /** The names of projects and services, which the store must accept. */
 const namePattern = /^\w[\w.-]{0,252}$/
 
-function readLabels(
-  container: string,
-  labels: Options,
-): Pick<Container, 'labels' | 'job' | 'jobService' | 'service' | 'compose'> {
+function readLabels(container: string, labels: Options, volumesFrom: readonly string[]) {
   const own = Object.fromEntries(Object.entries(labels).filter(([key]) => isMidonetLabel(key)))
   const job = labels[jobLabel]
   const jobService = labels[jobServiceLabel]
   const kept = { labels: own, ...(job !== undefined && { job }), ...(jobService && { jobService }) }
   const task = swarmServiceOf(container, labels)
+  if (task === undefined) return { ...kept, ...readComposeLabels(labels, volumesFrom) }
+  const swarmService = labels['com.docker.swarm.service.id']
+  return { ...kept, service: task.service, ...(swarmService && { swarmService }) }
+}
+
+function readComposeLabels(
+  labels: Options,
+  volumesFrom: readonly string[],
+): Pick<Container, 'service' | 'compose' | 'source' | 'hook'> {
   const project = labels['com.docker.compose.project'] ?? ''
   const name = labels['com.docker.compose.service'] ?? ''
+  if (!namePattern.test(project) || !namePattern.test(name)) return { service: undefined }
+  const service = { project, name }
+  if (labels[composeMarks.hook]) return { service, hook: { volumesFrom } }
+  const directory = labels['com.docker.compose.project.working_dir']
+  const files = labels['com.docker.compose.project.config_files']?.split(',')
+  const source = directory && files && { source: { project, service: name, directory, files } }
   // An image that Compose has built has the project and the service as labels, but not the hash.
-  const hash = labels['com.docker.compose.config-hash']
+  const hash = labels[composeMarks.service]
+  if (hash === undefined) return { service: undefined, ...source }
   const isOneOff = labels['com.docker.compose.oneoff'] === 'True'
-  const isOfCompose = hash !== undefined && namePattern.test(project) && namePattern.test(name)
-  if (task !== undefined || !isOfCompose) return { ...kept, service: task?.service }
   const version = labels['com.docker.compose.version'] ?? ''
-  return { ...kept, service: { project, name }, compose: { hash, version, isOneOff } }
+  return { service, compose: { hash, version, isOneOff }, ...source }
 }
 
 /** The labels of a Swarm task count only if the name of the container confirms them. */

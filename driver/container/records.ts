@@ -4,7 +4,6 @@
  */
 import { join } from 'node:path'
 import { LRUCache } from 'lru-cache'
-import { toJsonLines } from '../../files/file.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
@@ -12,10 +11,12 @@ import type { DriverState } from '../context.ts'
 import { filterLabels } from './label-keys.ts'
 import { type Container, labelsOf, type Options } from './record.ts'
 import {
+  formatRecords,
   type Origin,
   parseRecords,
   type StoredContainer,
   type StoredEngine,
+  type StoredService,
 } from './records-file.ts'
 import { type Declared, isOriginalOf, type Remembered, remember } from './remembered.ts'
 
@@ -43,6 +44,7 @@ export class ContainerRecords {
   readonly #ended = new LRUCache<string, Container>({ max: limits.ended })
   readonly #file: StateFile
   #engine: StoredEngine = {}
+  #services: readonly StoredService[] = []
 
   constructor(scope: Scope, dependencies: RecordsDependencies) {
     const { store, stateDir } = dependencies
@@ -54,7 +56,12 @@ export class ContainerRecords {
       file: join(stateDir, 'containers'),
       isDurable: true,
       load: (text) => this.#load(text),
-      content: () => toJsonLines([{ engine: this.#engine }, ...this.#stored.values()]),
+      content: () =>
+        formatRecords({
+          engine: this.#engine,
+          containers: [...this.#stored.values()],
+          services: this.#services,
+        }),
     })
     scope.watch({
       name: 'container-endpoints',
@@ -79,6 +86,44 @@ export class ContainerRecords {
     if (JSON.stringify(release) === JSON.stringify(this.#engine.release)) return
     this.#engine = { ...this.#engine, release }
     this.#file.saveNow()
+  }
+
+  /** The Compose services that have a list, with the most recently written one last (service-lists.ts). */
+  get services(): readonly StoredService[] {
+    return this.#services
+  }
+
+  setServices(services: readonly StoredService[]): void {
+    this.#services = services
+    this.#file.saveWithin(0)
+  }
+
+  /** Returns whether a running container has not been started since the upgrade, and so stays as it is. */
+  isExempt({ id, createdMs, startedMs }: Container): boolean {
+    const { upgradedMs } = this.#engine
+    if (upgradedMs !== undefined) return (startedMs ?? createdMs) < upgradedMs
+    const exemptMs = this.#stored.get(id)?.exemptStartMs
+    return exemptMs !== undefined && exemptMs === (startedMs ?? exemptMs)
+  }
+
+  /** Replaces the time of the upgrade with the starts of the running containers, which no change of the clock affects. */
+  noteRunning(running: readonly Container[]): void {
+    const { upgradedMs, ...engine } = this.#engine
+    if (upgradedMs === undefined || running.some(({ config }) => config === undefined)) return
+    for (const container of running.filter((one) => this.isExempt(one)))
+      this.#update(container.id, { exemptStartMs: container.startedMs })
+    this.#engine = engine
+    this.#file.saveWithin(0)
+  }
+
+  /** Returns what the agent has closed in a container (closures.ts). */
+  closedOf(id: string): readonly string[] {
+    return this.#stored.get(id)?.closed ?? []
+  }
+
+  setClosed(id: string, closed: readonly string[]): void {
+    if (`${closed}` !== `${this.closedOf(id)}`)
+      this.#update(id, { closed: closed.length === 0 ? undefined : closed })
   }
 
   get(id: string): Container | undefined {
@@ -204,8 +249,9 @@ export class ContainerRecords {
   }
 
   #load(text: string | undefined): void {
-    const { engine, containers, damaged } = parseRecords(text ?? '')
+    const { engine, containers, services, damaged } = parseRecords(text ?? '')
     this.#engine = { ...engine, ...this.#engine }
+    this.#services = services
     this.#stored.clear()
     for (const stored of containers) this.#stored.set(stored.container, stored)
     // These containers were reported while the file could not be read.

@@ -127,11 +127,26 @@ export function servicesReader(
     } catch (error) {
       isManager = false
       // The node is no longer a manager, or the Swarm has no leader.
-      if (error instanceof Error && 'statusCode' in error && error.statusCode === 503)
-        return undefined
+      if (isUnavailable(error)) return undefined
       throw error
     }
   }
+}
+
+/** Reads the settings of a service, if it exists and this node is a manager. */
+export async function readService(
+  docker: Dockerode,
+  id: string,
+): Promise<Pick<DockerService, 'name' | 'ownLabels' | 'ports'> | undefined> {
+  const service: Dockerode.Service | undefined = await unlessGone(
+    docker.getService(id).inspect(),
+  ).catch((error) => (isUnavailable(error) ? undefined : Promise.reject(error)))
+  const ports = (service?.Endpoint?.Ports ?? []).flatMap(describePort)
+  return service && { name: service.Spec?.Name ?? id, ownLabels: ownLabelsOf(service.Spec), ports }
+}
+
+function isUnavailable(error: unknown): boolean {
+  return error instanceof Error && 'statusCode' in error && error.statusCode === 503
 }
 
 async function readServices(

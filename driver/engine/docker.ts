@@ -1,7 +1,7 @@
 /**
  * The Docker API client. Docker holds locks during a driver call, so a driver call must not wait for a
- * request that takes one, such as `describe`. `ownerOf`, `imageLabels`, `release` and `networks` take none. All
- * other readers use the mirror (mirror.ts).
+ * request that takes one, such as `describe`. `ownerOf`, `imageLabels`, `release` and the requests for networks and
+ * services take none. All other readers use the mirror (mirror.ts).
  */
 
 import { existsSync } from 'node:fs'
@@ -20,6 +20,7 @@ import {
   hasIngress,
   isGone,
   readEngine,
+  readService,
   servicesReader,
   unlessGone,
   withoutPrefix,
@@ -67,6 +68,25 @@ export interface DockerNetwork {
   readonly failure?: string
 }
 
+/** The settings of a network of any driver, which never change. */
+export interface NetworkSummary {
+  readonly id: string
+  readonly name: string
+  readonly driver: string
+  /** Whether it is the network of Swarm's routing mesh. */
+  readonly isIngress: boolean
+  readonly options: Readonly<Record<string, string>>
+  readonly labels: Readonly<Record<string, string>>
+}
+
+/** The addresses by which a container's interface on a network is found. */
+export interface InterfaceAddresses {
+  /** Empty if the interface has none of its own, as with ipvlan. */
+  readonly mac: string
+  /** In CIDR notation. */
+  readonly addresses: readonly string[]
+}
+
 /** A running container and its endpoints. */
 export interface DockerContainer {
   readonly id: string
@@ -76,6 +96,10 @@ export interface DockerContainer {
   readonly image: string
   /** The Unix time of its creation in milliseconds, rounded down to a second. */
   readonly createdMs?: number
+  /** The name or id of the network on which it was created. */
+  readonly createdOn?: string
+  /** The networks on which it has no endpoint now. Their ids are empty until the container has first joined them. */
+  readonly unjoined?: readonly { readonly id: string; readonly name: string }[]
   /** Present if the container has a health check that has not passed yet, or that fails. */
   readonly isUnready?: true
   /** The container ports that Docker's built-in drivers publish, such as `80/tcp`. */
@@ -135,6 +159,10 @@ export interface DockerClient {
     expected?: readonly string[],
     unchanged?: readonly DockerNetwork[],
   ): Promise<readonly DockerNetwork[]>
+  /** Returns the networks of all drivers. */
+  summaries(): Promise<readonly NetworkSummary[]>
+  /** Returns a container's addresses on a network, also while it starts, or undefined if it has not joined. */
+  addressesOn(network: string, container: string): Promise<InterfaceAddresses | undefined>
   /** Returns the engine's identity. Call it after the request whose result it qualifies. */
   engine(): Promise<DockerEngine>
   /** Returns whether this node has set up the ingress network of its Swarm. */
@@ -158,6 +186,8 @@ export interface DockerClient {
   describe(id: string): Promise<unknown>
   /** Returns the Swarm's services, or undefined if this node is not a manager. */
   services(): Promise<readonly DockerService[] | undefined>
+  /** Returns a service, or undefined if it does not exist or this node is not a manager. */
+  service(id: string): Promise<Pick<DockerService, 'name' | 'ownLabels' | 'ports'> | undefined>
   /** Returns whether a service or task no longer exists, by requesting it directly. */
   isGone(kind: 'service' | 'task', id: string): Promise<boolean>
   /** Creates the network of a job, and returns the network's id. */
@@ -215,6 +245,10 @@ export function openDocker(socketPath: string, timeoutMs: number = limits.timeou
     ping: () => query('its state', async () => void (await docker.ping())),
     networks: (driver, expected = [], unchanged = []) =>
       readNetworks(docker, query, { driver, expected, unchanged }),
+    summaries: () =>
+      query('its networks', async () => (await docker.listNetworks()).map(summarize)),
+    addressesOn: (network, container) =>
+      query(`network ${network}`, () => readAddresses(docker, network, container)),
     engine: () => query('its state', () => readEngine(docker, timeoutMs / 2)),
     hasIngress: () => query('its networks', () => hasIngress(docker)),
     release: () =>
@@ -240,6 +274,7 @@ export function openDocker(socketPath: string, timeoutMs: number = limits.timeou
       query(`network ${network}`, () => readOwner(docker, network, endpoint)),
     describe: (id) => query(`container ${id}`, () => unlessGone(docker.getContainer(id).inspect())),
     services: () => query('its services', services),
+    service: (id) => query(`its service ${id}`, () => readService(docker, id)),
     isGone: (kind, id) => query(`its ${kind} ${id}`, () => isGone(docker, kind, id)),
     createJobNetwork: (network) =>
       query('a new network', () => createJobNetwork(streams, network), limits.changeMs),
@@ -320,6 +355,22 @@ async function readOwner(
   return container && { container, network: inspected.Name }
 }
 
+async function readAddresses(
+  docker: Dockerode,
+  network: string,
+  container: string,
+): Promise<InterfaceAddresses | undefined> {
+  const inspected = await unlessGone(docker.getNetwork(network).inspect())
+  const found = inspected?.Containers?.[container]
+  const addresses = [found?.IPv4Address, found?.IPv6Address].flatMap((cidr) => cidr || [])
+  return found && { mac: found.MacAddress, addresses }
+}
+
+function summarize(network: Dockerode.NetworkInspectInfo): NetworkSummary {
+  const { Id: id, Name: name, Driver: driver, Ingress, Options, Labels } = network
+  return { id, name, driver, isIngress: Ingress, options: Options ?? {}, labels: Labels ?? {} }
+}
+
 async function createJobNetwork(
   docker: Dockerode,
   { id, name, driver, subnet, options }: JobNetwork,
@@ -376,13 +427,18 @@ function isMidonetKey(key: string): boolean {
 }
 
 function describeContainer(container: Dockerode.ContainerInfo): DockerContainer {
-  const { Id, ImageID, Created, Names, Labels, Ports, NetworkSettings } = container
+  const { Id, ImageID, Created, Names, Labels, Ports, NetworkSettings, HostConfig } = container
+  const unjoined = Object.entries(NetworkSettings?.Networks ?? {}).flatMap(([name, attachment]) =>
+    attachment.EndpointID ? [] : { id: attachment.NetworkID ?? '', name },
+  )
   return {
     id: Id,
     name: nameOf(Names ?? []) ?? Id.slice(0, 12),
     labels: Labels ?? {},
     image: ImageID,
     createdMs: Created * 1000,
+    ...(HostConfig?.NetworkMode && { createdOn: HostConfig.NetworkMode }),
+    ...(unjoined.length > 0 && { unjoined }),
     ...(/\((health: starting|unhealthy)\)/.test(container.Status) && { isUnready: true }),
     published: (Ports ?? []).flatMap((port) =>
       port.PublicPort ? `${port.PrivatePort}/${port.Type}` : [],

@@ -147,6 +147,11 @@ export class DockerMirror {
     scope.onClose(() => this.#closeStream?.())
   }
 
+  /** The name under which Docker uses this driver. */
+  get driver(): string {
+    return this.#dependencies.driver
+  }
+
   /** A live table of the names of all hosts' networks and containers, and of recently removed ones. */
   get names(): Names {
     return this.#table.names

@@ -1,4 +1,5 @@
 /** The handlers of Docker's calls, and the components that they use. */
+import type { Examined, Examiner } from '../container/examine.ts'
 import type { Identifier } from '../container/identify.ts'
 import type { ContainerRecords } from '../container/records.ts'
 import type { DriverContext } from '../context.ts'
@@ -7,7 +8,10 @@ import type { NameSync } from '../dns/sync.ts'
 
 /** The state that each call of Docker receives. These methods are safe although Docker waits for the response. */
 export interface CallContext extends DriverContext {
-  readonly identifier: Pick<Identifier, 'noteOptions' | 'identify'>
+  readonly identifier: Pick<Identifier, 'identify' | 'ownerOf'>
+  readonly examiner: Pick<Examiner, 'noteOptions'>
+  /** Rejects a Swarm task that must not start. */
+  readonly checkTask: (task: Examined) => Promise<void>
   readonly records: Pick<ContainerRecords, 'fixedMacs' | 'ofEndpoint'>
   readonly engineDns: Pick<EngineDns, 'given' | 'prepareCheck' | 'checkInternal'>
   readonly nameSync: Pick<NameSync, 'prepareNames'>

@@ -8,13 +8,16 @@
 import { setImmediate } from 'node:timers/promises'
 import { LinkError, type Links } from '../../datapath/link.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
+import { otherEndpointsOf } from '../../topology/policy/in-force.ts'
 import { atStrictest } from '../../topology/policy/stored.ts'
 import { errorMessage } from '../../values/error.ts'
 import { addsFilters, applyDecision, decide, isApplied, repairOf } from '../container/decide.ts'
+import { BypassError, checkInterfaces } from '../container/exposure.ts'
 import type { Decision } from '../container/filters.ts'
 import type { Owner, Unknown } from '../container/identify.ts'
 import { type DriverContext, limits, settle } from '../context.ts'
 import { putKnownNames } from '../dns/registry.ts'
+import { DriverError } from '../error.ts'
 import {
   bindEndpoint,
   requireEndpoint,
@@ -49,17 +52,54 @@ export async function joinCall(context: CallContext, body: unknown): Promise<obj
     if (store.get('endpoint', id)?.sandbox !== undefined) await store.transact(() => {})
     const owner = await identifier.identify(requireEndpoint(store, request.NetworkID, id))
     const network = requireNetwork(store, request.NetworkID)
+    if (owner.container !== undefined) await admit(context, owner)
     await engineDns.prepareCheck(network, owner.container)
     const endpoint = requireEndpoint(store, network.id, id)
     const filters = chooseFilters(context, { ...endpoint, sandbox }, network, owner)
+    const others = owner.container ? decideOthers(context, { ...endpoint, sandbox }, owner) : []
     const link = linkOf(store, endpoint)
-    await attach(context, { endpoint, network, link, sandbox }, filters)
+    await attach(context, { endpoint, network, link, sandbox, others }, filters)
     if (owner.container !== undefined) {
       const repair = typeof filters === 'string' ? undefined : repairOf(owner, filters)
       if (repair !== undefined) context.report(repair)
       nameSync.prepareNames(network, owner.container, id)
     }
     return joinResponse(context, endpoint, network, link)
+  })
+}
+
+/** Rejects a container that has an interface on which its policy cannot apply. @throws DriverError */
+async function admit(context: CallContext, owner: Owner): Promise<void> {
+  try {
+    checkInterfaces(owner.exposure)
+  } catch (error) {
+    if (!(error instanceof BypassError) || !owner.isUncertain) throw error
+    throw new DriverError('NOT_READY', error.message, { cause: error })
+  }
+  await context.checkTask(owner)
+}
+
+/** Returns the container's other endpoints that get a list from the joining one. @throws DriverError */
+function decideOthers(context: CallContext, joining: Endpoint, owner: Owner): Joining['others'] {
+  const { store, identifier } = context
+  if (owner.exposure.restricted.length === 0) return []
+  return otherEndpointsOf(store, joining).flatMap((endpoint) => {
+    const name = owner.exposure.interfaces.find(({ id }) => id === endpoint.network)?.network
+    const other = name === undefined ? undefined : identifier.ownerOf(endpoint, name, owner)
+    const options = other?.options
+    if (other === undefined || options === undefined || isHeld(store, endpoint.id)) return []
+    const network = requireNetwork(store, endpoint.network)
+    const decision = decide(
+      context,
+      { endpoint, isRunning: true },
+      { ...other, options },
+      (planned) => {
+        if (joining.usesDnsProxy !== true) checkProxyUse(store, planned, network, owner.container)
+      },
+    )
+    return decision.inherits && !isApplied(store, endpoint, decision)
+      ? { id: endpoint.id, decision }
+      : []
   })
 }
 
@@ -102,6 +142,8 @@ interface Joining {
   readonly network: Network
   readonly link: string
   readonly sandbox: string | undefined
+  /** The container's other endpoints whose filters change with this one. */
+  readonly others: readonly { readonly id: string; readonly decision: Decision }[]
 }
 
 /**
@@ -109,7 +151,7 @@ interface Joining {
  * missing. Rolls back the binding if a step fails.
  */
 async function attach(context: CallContext, joining: Joining, filters: JoinFilters): Promise<void> {
-  const { endpoint, network, link, sandbox } = joining
+  const { endpoint, network, link, sandbox, others } = joining
   const { store, links } = context
   const isBound =
     endpoint.interface !== undefined &&
@@ -117,13 +159,18 @@ async function attach(context: CallContext, joining: Joining, filters: JoinFilte
     store.get('binding', endpoint.id) !== undefined
   const isUnchanged =
     typeof filters === 'string' ? filters === 'unchanged' : isApplied(store, endpoint, filters)
-  if (isBound && isUnchanged && endpoint.sandbox === sandbox) return settle(context, store.revision)
+  if (isBound && isUnchanged && others.length === 0 && endpoint.sandbox === sandbox)
+    return settle(context, store.revision)
   try {
     if (!isBound) createPair(links, link, endpoint.mac, network)
     const { revision } = await store.transact((draft) => {
       const current = () => requireEndpoint(draft, network.id, endpoint.id)
       if (filters === 'hold') hold(draft, endpoint.id)
       else if (filters !== 'unchanged') applyDecision(draft, context, current(), filters)
+      for (const { id, decision } of others) {
+        const other = draft.get('endpoint', id)
+        if (other !== undefined) applyDecision(draft, context, other, decision)
+      }
       putKnownNames(draft, context, network)
       bindEndpoint(draft, current(), link, sandbox)
     })

@@ -184,7 +184,7 @@ async function createEndpointCall(context: CallContext, body: unknown): Promise<
   }
   context.recent.touch(plan.id)
   const endpoint = await context.locks.take(plan.id, () => addEndpoint(context, plan))
-  context.identifier.noteOptions(endpoint.id, request.Options)
+  context.examiner.noteOptions(endpoint.id, request.Options)
   context.engineDns.given.emit({ endpoint: endpoint.id, servers })
   rememberExposedPorts(context, endpoint, request.Options)
   // Docker rejects a response that repeats a value from its request.

@@ -1,8 +1,7 @@
-/** Detection of options without effect, and of lists that a container can avoid. These functions are pure. */
+/** Detection of options and entries without effect. These functions are pure. */
 import type { Problem } from '../../problems/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { findBypassed } from '../../topology/policy/in-force.ts'
-import { isEnforced } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { Selector } from '../container/select.ts'
 import { isDriver } from '../engine/docker.ts'
@@ -32,9 +31,7 @@ export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
     const problems = container.endpoints.flatMap((attachment) => {
       const endpoint = store.get('endpoint', attachment.id)
       if (endpoint !== undefined) return findListProblems(store, endpoint, container.name, facts)
-      return isForeign(attachment.network) && !isRoutingMesh(container, attachment)
-        ? findForeignProblems(store, container, attachment)
-        : []
+      return isForeign(attachment.network) ? findForeignProblems(container, attachment) : []
     })
     return problems.map((problem) => {
       const entry = 'entry' in problem ? `${problem.direction} ${problem.entry}` : ''
@@ -42,14 +39,6 @@ export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
     })
   })
   return [...ofNetworks, ...ofContainers]
-}
-
-/** Returns whether Swarm has added an endpoint to a task for its published ports. The status has a note on it. */
-export function isRoutingMesh(
-  { name, labels }: Pick<RunningContainer, 'name' | 'labels'>,
-  { networkName }: RunningContainer['endpoints'][number],
-): boolean {
-  return networkName === 'ingress' && name.endsWith(`.${labels['com.docker.swarm.task.id']}`)
 }
 
 /** Returns the problems of a container on a MidoNet network. */
@@ -75,17 +64,12 @@ export function findListProblems(
   return [{ code: 'policy-bypassed', ...attachment, listNetwork: nameOf(bypassed) }, ...problems]
 }
 
-/** Returns the problems of a container on a network of another driver. */
+/** Returns the options of a container on a network of another driver. With a list, closures.ts closes its interface. */
 export function findForeignProblems(
-  reader: Reader,
-  { name: container, endpoints, networks }: RunningContainer,
+  { name: container, networks }: RunningContainer,
   { id, networkName: network }: RunningContainer['endpoints'][number],
 ): readonly Problem[] {
   const given = networks?.find(({ endpoint }) => endpoint === id)?.options ?? {}
   const options = Object.keys(given).filter((key) => key.startsWith('org.midonet.'))
-  if (options.length > 0) return [{ code: 'options-ignored', container, network, options }]
-  const isRestricted = endpoints.some((endpoint) =>
-    isEnforced(reader.get('endpoint', endpoint.id)?.policy),
-  )
-  return isRestricted ? [{ code: 'policy-bypassed', container, network }] : []
+  return options.length === 0 ? [] : [{ code: 'options-ignored', container, network, options }]
 }

@@ -34,6 +34,7 @@ import { FakeContainers } from './fake-container.ts'
 import { FakeDocker } from './fake-docker.ts'
 import { FakeLinks } from './fake-links.ts'
 import { FakeLiveness } from './fake-liveness.ts'
+import { FakeSandboxLinks } from './fake-sandbox-links.ts'
 
 /** A running driver and its dependencies. */
 export interface Agent {
@@ -89,6 +90,7 @@ export function fakeAccess(links: FakeLinks, root: string): ContainerAccess {
     hostsFiles: { root, hold: () => false },
     sandboxes: { enter: (_, work) => work(), nft: async () => ({ code: 0, stderr: '' }) },
     readSandbox: () => 'gone',
+    sandboxLinks: new FakeSandboxLinks(),
   }
 }
 
@@ -185,9 +187,11 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     isDockerStarting: () => false,
     hasRemovedSandbox: () => false,
     identifier: {
-      noteOptions() {},
       identify: async () => ({ container: undefined, options: undefined, mayBeFiltered: false }),
+      ownerOf: (_, network, examined) => ({ ...examined, network, options: {}, remembered: {} }),
     },
+    examiner: { noteOptions() {} },
+    checkTask: async () => {},
     records: { fixedMacs: new Set(), ofEndpoint: () => undefined },
     engineDns: { given: new Emitter(), prepareCheck: async () => {}, checkInternal() {} },
     nameSync: { prepareNames() {} },

@@ -3,7 +3,8 @@ import { mkdirSync, utimesSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { ExecutionContext } from 'ava'
 import { startContainers } from '../../driver/container/containers.ts'
-import type { DockerContainer } from '../../driver/engine/docker.ts'
+import { checkTask } from '../../driver/container/task-check.ts'
+import type { DockerContainer, NetworkSummary } from '../../driver/engine/docker.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import { Scope } from '../../runtime/scope.ts'
 import { codesOf, directoryOf, scopeOf } from '../runtime/scope.ts'
@@ -19,6 +20,7 @@ import {
   refBody,
 } from './agent.ts'
 import { FakeDocker } from './fake-docker.ts'
+import { FakeSandboxLinks } from './fake-sandbox-links.ts'
 
 /** Options or labels without MidoNet's prefix. A key that has a dot is complete. */
 export type Short = Readonly<Record<string, string>>
@@ -44,12 +46,16 @@ export interface Settings {
   readonly aliases?: readonly string[]
   readonly lacksProxy?: boolean
   readonly createdMs?: number
+  /** The names of the containers whose volumes it has. */
+  readonly volumesFrom?: readonly string[]
 }
 
 interface Created extends Settings {
   readonly id: string
   readonly name: string
   networks: Readonly<Record<string, Short>>
+  startedMs?: number
+  sandbox?: string
   /** The endpoint ids by network name. */
   readonly endpoints: Map<string, string>
 }
@@ -57,6 +63,8 @@ interface Created extends Settings {
 export interface WorldSettings {
   /** The options of each network. The default is `red` without options. */
   readonly networks?: Readonly<Record<string, Short>>
+  /** The networks of other drivers, which are bridges by default. */
+  readonly foreign?: Readonly<Record<string, Partial<NetworkSummary>>>
   readonly defaultEgress?: readonly string[]
   /** Whether the agent sees Docker's directory. */
   readonly hasFiles?: boolean
@@ -64,10 +72,15 @@ export interface WorldSettings {
   readonly isSilent?: boolean
 }
 
+const sandboxOf = ({ id }: Created) => `/run/netns/${id}`
+
 export class ContainerWorld {
   readonly fake = new FakeDocker()
   readonly clock = new VirtualClock()
   readonly repairs: string[] = []
+  readonly links = new FakeSandboxLinks()
+  /** The scripts that the agent has run in containers. */
+  readonly scripts: string[] = []
   readonly root: string
   readonly #settings: WorldSettings
   readonly #base: MemoryContext
@@ -75,6 +88,8 @@ export class ContainerWorld {
   readonly #created = new Map<string, Created>()
   readonly #networks = new Map<string, string>()
   #agent!: { scope: Scope; context: MemoryContext; containers: ReturnType<typeof startContainers> }
+  /** Whether containers start a minute ago. */
+  isBeforeUpgrade = false
   #count = 10
   #database = ''
 
@@ -83,7 +98,7 @@ export class ContainerWorld {
     this.#base = base
     this.root = directoryOf(t)
     this.#outer = scopeOf(t, { clock: this.clock, print() {} })
-    t.teardown(() => this.#finish(this.#outer.close()))
+    t.teardown(() => this.finish(this.#outer.close()))
   }
 
   static async start(t: ExecutionContext, settings: WorldSettings = {}): Promise<ContainerWorld> {
@@ -97,6 +112,12 @@ export class ContainerWorld {
     await world.startAgent()
     for (const [name, options] of Object.entries(settings.networks ?? { red: {} }))
       await world.#addNetwork(name, options)
+    for (const [name, given] of Object.entries(settings.foreign ?? {})) {
+      const id = dockerId(world.#networks.size + 1)
+      const bridge = { id, name, driver: 'bridge', isIngress: false, options: {}, labels: {} }
+      world.#networks.set(name, id)
+      world.fake.foreign = [...world.fake.foreign, { ...bridge, ...given }]
+    }
     return world
   }
 
@@ -118,7 +139,7 @@ export class ContainerWorld {
 
   /** `between` runs while there is no agent. */
   async startAgent(between?: () => unknown): Promise<void> {
-    await this.#finish(this.#agent?.scope.close())
+    await this.finish(this.#agent?.scope.close())
     await between?.()
     const scope = new Scope(this.#outer)
     const { defaultEgress } = this.#settings
@@ -134,9 +155,19 @@ export class ContainerWorld {
       stateDir: this.root,
       dockerSocket: join(this.root, 'docker.sock'),
       root: this.root,
+      sandboxes: {
+        enter: (_, work) => work(),
+        nft: async (script) => ({ code: this.scripts.push(script) && 0, stderr: '' }),
+      },
+      sandboxLinks: this.links,
     })
-    const { identifier, records } = containers
-    this.#agent = { scope, containers, context: { ...state, identifier, records } }
+    const { identifier, examiner, records } = containers
+    const sources = { store: state.store, client: this.fake.client, examiner }
+    const context: MemoryContext = {
+      ...{ ...state, identifier, examiner, records },
+      checkTask: (task) => checkTask(sources, task),
+    }
+    this.#agent = { scope, containers, context }
     await this.clock.advance(100)
   }
 
@@ -166,32 +197,100 @@ export class ContainerWorld {
 
   /** Joins all networks. `beforeJoin` runs after each CreateEndpoint. @throws the refusal of the driver */
   async start(name: string, beforeJoin = async () => {}): Promise<void> {
+    await this.joinAll(name, beforeJoin)
+    this.finishStart(name)
+  }
+
+  /** The first part of a start, after which the container has its interfaces, but Docker has not described them. */
+  async joinAll(name: string, beforeJoin = async () => {}): Promise<void> {
     const created = this.#get(name)
-    for (const [networkName, options] of Object.entries(created.networks)) {
-      const network = this.#networks.get(networkName) ?? ''
-      const id = dockerId(this.#count++)
+    try {
+      for (const network of Object.keys(created.networks))
+        await this.#join(created, network, beforeJoin)
+    } catch (error) {
+      await this.stop(name)
+      throw error
+    }
+  }
+
+  finishStart(name: string): void {
+    const created = this.#get(name)
+    created.startedMs = Date.now() + this.#count++ - (this.isBeforeUpgrade ? 60_000 : 0)
+    created.sandbox = sandboxOf(created)
+    this.#publish(created, true)
+    this.fake.emit({ type: 'container', action: 'start', id: created.id })
+  }
+
+  /** Connects a running container. @throws the refusal of the driver */
+  async connect(name: string, network: string, options: Short = {}): Promise<void> {
+    const created = this.#get(name)
+    created.networks = { ...created.networks, [network]: options }
+    await this.#join(created, network, async () => {})
+    this.#publish(created, true)
+  }
+
+  async disconnect(name: string, network: string): Promise<void> {
+    const created = this.#get(name)
+    await this.#leave(created, network)
+    const { [network]: _, ...others } = created.networks
+    created.networks = others
+    this.#publish(created, true)
+  }
+
+  /** Returns whether a container's interface on a network of another driver passes traffic. */
+  isOpen(name: string, network: string): boolean | undefined {
+    const created = this.#get(name)
+    return this.links.sandboxes.get(sandboxOf(created))?.get(created.endpoints.get(network) ?? '')
+  }
+
+  async #join(
+    created: Created,
+    networkName: string,
+    beforeJoin: () => Promise<void>,
+  ): Promise<void> {
+    const { name } = created
+    const network = this.#networks.get(networkName) ?? ''
+    const id = dockerId(this.#count++)
+    if (this.store.get('network', network) === undefined) {
+      created.endpoints.set(networkName, id)
+      this.fake.addresses.set(`${network} ${created.id}`, { mac: id, addresses: [] })
+      const links = this.links.sandboxes.get(sandboxOf(created)) ?? new Map()
+      this.links.sandboxes.set(sandboxOf(created), links.set(id, true))
+    } else {
       const subnet = [...this.#networks.keys()].indexOf(networkName) + 1
       const servers = created.lacksProxy ? [] : ['169.254.0.53']
-      const all = { ...named(options), 'com.docker.network.endpoint.dnsservers': servers }
+      const options = {
+        ...named(created.networks[networkName]),
+        'com.docker.network.endpoint.dnsservers': servers,
+      }
       const address = `10.${subnet}.0.${this.#count}/24`
-      await this.#call('CreateEndpoint', endpointBody(network, id, address, { options: all }))
+      await this.#call('CreateEndpoint', endpointBody(network, id, address, { options }))
       created.endpoints.set(networkName, id)
       this.#database += `/endpoint/${network}/${id}/${'\0'.repeat(8)}${JSON.stringify({ id, name })}\0`
       this.#write('network/files/local-kv.db', this.#database)
       this.fake.owners.set(id, { container: this.#listed(created, false), network: networkName })
       await beforeJoin()
-      try {
-        await this.#call('Join', {
-          ...refBody(network, id),
-          SandboxKey: `/run/netns/${created.id}`,
-        })
-      } catch (error) {
-        await this.stop(name)
-        throw error
-      }
+      await this.#call('Join', { ...refBody(network, id), SandboxKey: sandboxOf(created) })
     }
-    this.#publish(created, true)
-    this.fake.emit({ type: 'container', action: 'start', id: created.id })
+    if (this.#settings.foreign !== undefined) this.#announce('connect', created, networkName)
+  }
+
+  async #leave(created: Created, name: string): Promise<void> {
+    const network = this.#networks.get(name) ?? ''
+    const id = created.endpoints.get(name) ?? ''
+    if (this.store.get('network', network)) await this.#call('DeleteEndpoint', refBody(network, id))
+    this.fake.addresses.delete(`${network} ${created.id}`)
+    created.endpoints.delete(name)
+    if (this.#settings.foreign !== undefined) this.#announce('disconnect', created, name)
+  }
+
+  #announce(action: string, { id: container }: Created, name: string): void {
+    this.fake.emit({
+      type: 'network',
+      action,
+      id: this.#networks.get(name),
+      attributes: { container, name },
+    })
   }
 
   async run(name: string, settings: Settings = {}): Promise<void> {
@@ -206,12 +305,17 @@ export class ContainerWorld {
     this.#publish(created, true)
   }
 
+  /** Gives a running container options that Join has not seen. */
+  reconfigure(name: string, networks: Created['networks']): void {
+    this.#get(name).networks = networks
+    this.#publish(this.#get(name), true)
+  }
+
   /** Stops a container. With `networks`, a tool then replaces its attachments. */
   async stop(name: string, networks?: Settings['networks']): Promise<void> {
     const created = this.#get(name)
-    for (const [network, id] of created.endpoints)
-      await this.#call('DeleteEndpoint', refBody(this.#networks.get(network) ?? '', id))
-    created.endpoints.clear()
+    for (const network of [...created.endpoints.keys()]) await this.#leave(created, network)
+    this.links.sandboxes.delete(sandboxOf(created))
     created.networks = networks ?? created.networks
     this.#publish(created, false)
     this.fake.emit({ type: 'container', action: 'die', id: created.id })
@@ -253,19 +357,19 @@ export class ContainerWorld {
     await networkCalls['NetworkDriver.CreateNetwork']?.(this.#base, body)
   }
 
-  #call(name: string, body: object): Promise<void> {
-    return this.#finish(networkCalls[`NetworkDriver.${name}`]?.(this.#agent.context, body))
+  #call(name: string, body: object): Promise<unknown> {
+    return this.finish(networkCalls[`NetworkDriver.${name}`]?.(this.#agent.context, body))
   }
 
   /** Lets the clock run while the work waits for Docker. */
-  async #finish(work: unknown): Promise<void> {
+  async finish<Result>(work: Result): Promise<Awaited<Result>> {
     let isDone = false
     void Promise.allSettled([work]).then(() => {
       isDone = true
     })
     await this.clock.advance(0)
     while (!isDone) await this.clock.advance(10)
-    await work
+    return await work
   }
 
   #startDockerd(): void {
@@ -288,7 +392,12 @@ export class ContainerWorld {
       return { id: endpoint, network, networkName, addresses: [] }
     })
     const labels = named({ ...created.imageLabels, ...created.labels })
-    return { id, name, createdMs, labels, image: `image-${name}`, endpoints }
+    const [createdOn = ''] = Object.keys(created.networks)
+    const unjoined = Object.keys(isRunning ? {} : created.networks).map((network) => ({
+      id: '',
+      name: network,
+    }))
+    return { id, name, createdMs, labels, image: `image-${name}`, endpoints, createdOn, unjoined }
   }
 
   #publish(created: Created, isRunning: boolean): void {
@@ -311,9 +420,14 @@ export class ContainerWorld {
       Image: listed.image,
       Created: new Date(created.createdMs ?? 0).toISOString(),
       Config: { Labels: listed.labels },
-      NetworkSettings: { Networks: Object.fromEntries(attachments) },
+      State: { StartedAt: new Date(created.startedMs ?? 0).toISOString() },
+      NetworkSettings: { SandboxKey: created.sandbox, Networks: Object.fromEntries(attachments) },
     }
-    const HostConfig = { Dns: created.lacksProxy ? [] : ['169.254.0.53'] }
+    const HostConfig = {
+      Dns: created.lacksProxy ? [] : ['169.254.0.53'],
+      NetworkMode: listed.createdOn,
+      VolumesFrom: created.volumesFrom?.map((name) => this.#get(name).id),
+    }
     fake.descriptions.set(listed.id, { ...description, HostConfig })
     this.#write(`containers/${listed.id}/config.v2.json`, JSON.stringify(description))
     this.#write(`containers/${listed.id}/hostconfig.json`, JSON.stringify(HostConfig))

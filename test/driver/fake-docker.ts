@@ -9,6 +9,8 @@ import type {
   DockerContainer,
   DockerNetwork,
   EndpointOwner,
+  InterfaceAddresses,
+  NetworkSummary,
 } from '../../driver/engine/docker.ts'
 import { DockerError } from '../../driver/engine/docker.ts'
 import type { DockerEvent, DockerEvents } from '../../driver/engine/docker-events.ts'
@@ -24,6 +26,12 @@ export class FakeDocker {
   rootDir = '/var/lib/docker'
   engine: DockerEngine = { id: 'engine-1', swarm: 'none' }
   networks: readonly DockerNetwork[] = []
+  /** The networks of other drivers. The default bridge has the id `other`. */
+  foreign: readonly NetworkSummary[] = [
+    { id: 'other', name: 'bridge', driver: 'bridge', isIngress: false, options: {}, labels: {} },
+  ]
+  /** The addresses of containers on those networks, by `NETWORK CONTAINER`. */
+  readonly addresses = new Map<string, InterfaceAddresses>()
   containers: readonly DockerContainer[] = []
   stopped: readonly DockerContainer[] = []
   /** The labels by image id. */
@@ -57,6 +65,17 @@ export class FakeDocker {
           (network) => unchanged.find(({ id }) => id === network.id) ?? network,
         )
       }),
+    summaries: () =>
+      this.#respond('summaries', () => [
+        ...this.networks.map(({ id, name, driver, labels = {} }) => ({
+          ...{ id, name, driver, labels },
+          ...{ isIngress: false, options: {} },
+        })),
+        ...this.foreign,
+      ]),
+    addressesOn: (network, container) =>
+      this.#respond('addressesOn', () => this.addresses.get(`${network} ${container}`)),
+    service: (id) => this.#respond('service', () => this.services?.find((one) => one.id === id)),
     engine: () => this.#respond('engine', () => this.engine),
     hasAuthorization: () => this.#respond('authorization', () => false),
     hasIngress: () => this.#respond('ingress', () => true),

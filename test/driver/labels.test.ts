@@ -40,7 +40,7 @@ const cases: readonly Case[] = [
   ['an unknown stored list', {}, { labels: { egress: '@npm' } }, /no stored list is named npm/],
   ['a list without the proxy', {}, { labels: { egress: 'db' }, lacksProxy: true }, /add "dns: 169.254.0.53"/],
   ['a misspelled key', {}, { labels: { egres: 'none' } }, /unknown label "org.midonet.egres"; did you mean org.midonet.egress/],
-  ['a misspelled prefix', {}, { labels: { 'com.midonet.egress': 'none' } }, undefined, ['label-unknown']],
+  ['a misspelled prefix', {}, { labels: { 'com.midonet.egress': 'none' } }, /unknown label "com.midonet.egress"; did you mean org.midonet.egress/],
   ['an option as a label', {}, { labels: { 'egress-rate': '1mbit' } }, undefined, ['label-unknown']],
   ["an image's misspelled key", {}, { imageLabels: { egres: 'none' } }, undefined, ['label-unknown']],
   ["an image's list without a default", {}, { imageLabels: { egress: 'db' } }, { egress: ['db'] }],
@@ -57,7 +57,10 @@ const cases: readonly Case[] = [
   ['a missing group', {}, { labels: { [groups]: 'missing' } }, [], ['security-group-missing']],
   ['an invalid group', {}, { labels: { [groups]: '***' } }, /invalid group names/],
   ['an option over the groups', {}, { labels: { [groups]: 'web' }, networks: { red: { [groups]: 'db' } } }, ['db']],
-  ['groups beside a default', defaults({ ingress: 'none' }), { labels: { [groups]: 'web' } }, { ingress: [] }, ['label-with-policy']],
+  ['groups beside a default', defaults({ ingress: 'none' }), { labels: { [groups]: 'web' } }, /cannot have security groups together/],
+  ["an image's groups beside one default", defaults({ egress: 'none' }), { imageLabels: { [groups]: 'web' } }, 'closed', ['label-from-image']],
+  ["an image's groups beside both defaults", defaults({ ingress: 'none', egress: 'none' }), { imageLabels: { [groups]: 'web' } }, { ingress: [], egress: [] }, ['label-with-policy']],
+  ["an image's open network", defaults({ egress: 'none' }), { imageLabels: { unfiltered: 'red', ingress: 'none' } }, { ingress: [], egress: [] }, ['label-from-image']],
   ['groups beside a list', {}, { labels: { [groups]: 'web', ingress: 'none' } }, /cannot have security groups together/],
   ['a list beside the option of groups', {}, { labels: { ingress: 'none' }, networks: { red: { [groups]: 'db' } } }, /cannot have security groups together/],
   ["an image's groups", {}, { imageLabels: { [groups]: 'web' } }, 'closed', ['label-from-image']],
@@ -215,16 +218,16 @@ for (const fault of ['failing', 'hanging'] as const)
     t.deepEqual([world.filtersOf('app'), await world.codes()], [{ egress: ['db'] }, []])
   })
 
-test("a user's label without a MidoNet network is reported, and an image's is not", async (t) => {
+test("a user's observe mode without a MidoNet network is reported, and an image's is not", async (t) => {
   const world = await ContainerWorld.start(t)
   const bridged = (name: string, image: string) => ({
     id: name,
     name,
     image,
-    labels: { 'org.midonet.egress': 'none' },
+    labels: { 'org.midonet.observe': 'true' },
     endpoints: [{ id: `of-${name}`, network: 'other', networkName: 'bridge', addresses: [] }],
   })
-  world.fake.images.set('labelled', { 'org.midonet.egress': 'none' })
+  world.fake.images.set('labelled', { 'org.midonet.observe': 'true' })
   world.fake.containers = [bridged('own', 'image'), bridged('guest', 'labelled')]
   world.fake.emit({ type: 'container', action: 'start', id: 'own' })
   await world.clock.advance(2_000)
@@ -232,7 +235,7 @@ test("a user's label without a MidoNet network is reported, and an image's is no
   t.is((await world.problems()).length, 1)
 })
 
-test('an old Compose gets a note for a project without a policy, and a problem for a lone dns line', async (t) => {
+test('an old Compose gets a note for a project without a policy, and a refusal for a lone dns line', async (t) => {
   const world = await ContainerWorld.start(t)
   const service = (project: string, name: string, more: Settings) =>
     world.run(`${project}-${name}-1`, {
@@ -243,9 +246,11 @@ test('an old Compose gets a note for a project without a policy, and a problem f
   await service('open', 'db', { lacksProxy: true })
   await service('listed', 'web', { lacksProxy: true })
   await service('listed', 'db', { labels: { egress: 'none' } })
-  await service('dropped', 'web', {})
+  await t.throwsAsync(service('dropped', 'web', {}), {
+    message: /dns line .* but no policy.*as labels/,
+  })
   await world.clock.advance(2_000)
-  t.like(await world.problems(), [{ code: 'compose-too-old', container: 'dropped-web-1' }])
+  t.deepEqual(await world.problems(), [])
   t.regex(
     world.containers.notes().join(),
     /^Compose before 2.27.1 .* 1 project without a policy \(open\)/,

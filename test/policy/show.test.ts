@@ -27,6 +27,8 @@ test('a MidoNet network that the store lacks is not attributed to another driver
       hostAddresses: () => [],
       containers: () => [container],
       isOwnNetwork: () => isOwn,
+      exposures: new Map(),
+      closuresOf: () => [],
     }).flatMap(({ warnings = [] }) => warnings.map(({ code }) => code))
   t.deepEqual(codesWith(false), ['options-ignored'])
   t.deepEqual(codesWith(true), [])

@@ -2,6 +2,7 @@
 
 import test from 'ava'
 import { findUnusedEntries } from '../../driver/model/policy/unused.ts'
+import type { Endpoint } from '../../topology/model.ts'
 import { findBypassed } from '../../topology/policy/in-force.ts'
 import { Site } from '../isolation/site.ts'
 import { hostile, routed } from '../isolation/suite.ts'
@@ -16,7 +17,10 @@ test('a security group hides the bypass of a list only if it filters egress', as
       plan.container(routed, { groups: ['web'], sandbox: '/netns/1' })
     })
     const member = store.get('endpoint', routed.id)
-    t.is(member && findBypassed(store, member)?.id, hasEgressRules ? undefined : hostile.id)
+    // Only CNI attachments are examined, and those of one container have the same id.
+    const cni = {} as Endpoint['cni']
+    const bypassed = member && findBypassed(store, { ...member, cni })
+    t.is(bypassed?.id, hasEgressRules ? undefined : hostile.id)
   }
 })
 

@@ -124,6 +124,8 @@ export async function hostOf(t: ExecutionContext) {
       queries: new HostQueries(scope, store, parts.hostId),
       refreshNames: async () => {},
       containers: () => [],
+      exposures: new Map(),
+      closuresOf: () => [],
       isOwnNetwork: () => false,
     }
     const show = async (name: string | undefined) => listPolicies(sources, name)

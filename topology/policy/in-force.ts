@@ -88,9 +88,12 @@ export function isExternal({ peer, protocol }: PolicyEntry, network: Network): b
   )
 }
 
-/** Returns an endpoint whose egress list a container can avoid, because `open` has none and reaches the outside. */
+/**
+ * Returns a CNI attachment whose egress list a container can avoid, because `open` has none and reaches the outside.
+ * A runtime adds each attachment by itself, so unlike with Docker, nothing decides about the whole container.
+ */
 export function findBypassed(reader: Reader, open: Endpoint): Endpoint | undefined {
-  if (open.policy?.egress !== undefined) return undefined
+  if (open.cni === undefined || open.policy?.egress !== undefined) return undefined
   const restricted = otherEndpointsOf(reader, open).find(
     ({ policy }) => isEnforced(policy) && policy?.egress?.includes('any') === false,
   )

@@ -1,6 +1,10 @@
 /** The labels that allow what the services of one project were seen to do on all their networks. */
 import type { LabelledService, PolicyNote, ProjectSuggestion } from '../../api/policy.ts'
-import { containerOptionNames, policyOptionNames } from '../../names/option-names.ts'
+import {
+  containerOptionNames,
+  policyOptionNames,
+  unfilteredLabel,
+} from '../../names/option-names.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 import { compare } from '../entries.ts'
@@ -65,11 +69,14 @@ function* findObstacles(
       code: 'groups-label',
       message: `Remove the label ${containerOptionNames.securityGroups}, because lists cannot be combined with it.`,
     }
+  const others = networks.flatMap(({ name, isMidonet }) => (isMidonet ? [] : name))
   for (const { name, isMidonet, options } of networks) {
     if (!isMidonet) {
       yield {
         code: 'other-driver',
-        message: `No list applies on network ${name}. Give it "driver: midonet", and observe again.`,
+        message:
+          `With these lists, the service does not start on network ${name}. Give it "driver: midonet" and ` +
+          `observe again, or leave it open with the label "${unfilteredLabel}: ${others.join(' ')}".`,
       }
       continue
     }

@@ -1,7 +1,13 @@
 /** The settings of an observed service that a suggested file must keep, or cannot override. */
 import { z } from 'zod'
 import type { Container } from '../../driver/container/record.ts'
-import { containerOptionNames, policyOptionNames, readBoolean } from '../../names/option-names.ts'
+import {
+  containerOptionNames,
+  policyOptionNames,
+  readBoolean,
+  readUnfiltered,
+  unfilteredLabel,
+} from '../../names/option-names.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 
 /** The stored form of the settings. */
@@ -27,10 +33,20 @@ const { securityGroups } = containerOptionNames
 
 /** Returns the settings of a container, unless Docker has only listed it. `isMidonet` takes the name of a network. */
 export function settingsOf(
-  { config, compose, labels, networks, createdMs }: Container,
+  container: Container,
   isMidonet: (network: string) => boolean,
 ): ServiceSettings | undefined {
+  const { config, compose, labels, createdMs, service, swarmService } = container
   if (config === undefined) return undefined
+  // The lists need no change for a network that is open on purpose, or for the one that the agent closes in Swarm.
+  const settled = [
+    ...readUnfiltered(labels[unfilteredLabel]).flatMap((key) => [
+      key,
+      `${service?.project}_${key}`,
+    ]),
+    ...(swarmService === undefined ? [] : ['ingress']),
+  ]
+  const networks = container.networks.filter(({ name }) => !settled.includes(name))
   const proxies: readonly string[] = [dnsProxyAddress, dnsProxyAddress6]
   return {
     createdMs: createdMs || 0,

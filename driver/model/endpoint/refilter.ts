@@ -39,11 +39,13 @@ export function withFilters(reader: Reader, endpoint: Endpoint, filters: Filters
   const network = requireNetwork(reader, endpoint.network)
   const { groupsLabel } = filters
   const groups = groupsOf(reader, filters)
-  const listed = { ...withoutFilters(endpoint), ...resolvePolicy(reader, filters, network) }
-  const next = { ...listed, ...(groups.length > 0 && { securityGroups: [...groups] }) }
+  const next = {
+    ...withoutFilters(endpoint),
+    ...resolvePolicy(reader, filters, network),
+    ...(groups.length > 0 && { securityGroups: [...groups] }),
+  }
   for (const name of groups) requireChain(reader, name)
-  // The groups of a label are reported, and not rejected, on a network that bypasses them.
-  checkOptions(network, groupsLabel === undefined ? next : listed)
+  checkOptions(network, next)
   checkRates(withDefaults(filters.rates, readRates(network.options)), bypassesGroups(network))
   return { ...next, ...(groupsLabel !== undefined && { groupsLabel }) }
 }

@@ -201,14 +201,19 @@ function namesOf({ name, aliases = [] }: DockerService, network: string): string
  * hosts.
  */
 function publishes(reader: Reader, network: Network, { virtualIps }: DockerService): boolean {
-  const hasEgress = (network: Network | undefined) =>
+  return (
+    virtualIps.find((vip) => canPublish(reader.get('network', vip.network)))?.network === network.id
+  )
+}
+
+/** Returns whether MidoNet can serve the published ports of a service through a network. */
+export function canPublish(network: Network | undefined): boolean {
+  return (
     network?.swarm === true &&
     network.router !== undefined &&
     network.provider === undefined &&
     !network.internal &&
     network.gatewayMode === 'virtual'
-  return (
-    virtualIps.find((vip) => hasEgress(reader.get('network', vip.network)))?.network === network.id
   )
 }
 

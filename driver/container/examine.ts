@@ -1,0 +1,272 @@
+/** The facts about a Docker container from which exposure.ts decides, collected from the records and from Docker. */
+import { LRUCache } from 'lru-cache'
+import type { Problem } from '../../problems/index.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { orAfter } from '../../runtime/wait.ts'
+import { dnsProxyAddress } from '../../topology/policy/list.ts'
+import { errorMessage } from '../../values/error.ts'
+import type { DriverState } from '../context.ts'
+import type { DockerMirror } from '../engine/mirror.ts'
+import { type NetworkReference, NetworkSummaries } from '../engine/network-summaries.ts'
+import type { DockerDirectory } from './directory.ts'
+import { declaredBy, type Exposure, exposureOf, type Subject } from './exposure.ts'
+import { gatewayBridge, interfacesOf } from './interfaces.ts'
+import { filterLabels } from './label-keys.ts'
+import {
+  type Attachment,
+  type Container,
+  composeMarks,
+  isOfOldCompose,
+  labelsOf,
+  type Options,
+  passingCompose,
+} from './record.ts'
+import type { ContainerRecords } from './records.ts'
+import type { Origin } from './records-file.ts'
+import { isEmpty, lostOptions, protectionsOf } from './remembered.ts'
+import { ServiceLists } from './service-lists.ts'
+
+/** The limits of the examination. */
+export const limits = {
+  /** How long Join waits for each response of Docker. */
+  waitMs: 2_000,
+  /** The number of endpoints whose options are kept from CreateEndpoint. */
+  options: 4_096,
+} as const
+
+/** The reason why a container could not be compared with its image. */
+export interface ImageFailure {
+  readonly reason: string
+  readonly isTemporary: boolean
+}
+
+/** A container with the decision about its interfaces. */
+export interface Examined {
+  /** A hook of Compose has the labels of its service here. */
+  readonly container: Container
+  readonly originOf: (label: string) => Origin | undefined
+  readonly imageFailure: ImageFailure | undefined
+  readonly exposure: Exposure
+  /** Whether the decision may change when Docker responds. */
+  readonly isUncertain: boolean
+}
+
+/** The dependencies of the examination. */
+export interface ExaminerDependencies {
+  readonly state: Pick<DriverState, 'store' | 'defaultEgress' | 'report'>
+  readonly docker: DockerMirror
+  readonly records: ContainerRecords
+  readonly directory: DockerDirectory
+}
+
+type Labelled = Omit<Examined, 'exposure' | 'isUncertain'> & Pick<Subject, 'lack'>
+
+/** Examines containers. All waits are bounded, and no method rejects. */
+export class Examiner {
+  readonly services: ServiceLists
+  readonly #scope: Scope
+  readonly #dependencies: ExaminerDependencies
+  readonly #summaries: NetworkSummaries
+  readonly #options = new LRUCache<string, Options>({
+    maxSize: limits.options,
+    sizeCalculation: () => 1,
+  })
+  /** The number of pending requests that have exceeded `limits.waitMs`. Join then sends no further one. */
+  #overdue = 0
+
+  constructor(scope: Scope, dependencies: ExaminerDependencies) {
+    const { state, docker, records } = dependencies
+    this.#scope = scope
+    this.#dependencies = dependencies
+    this.#summaries = new NetworkSummaries(scope, docker)
+    this.services = new ServiceLists({
+      records,
+      report: state.report,
+      isOfCompose: async ({ image, compose }) => {
+        const labels = await docker.client.imageLabels(image)
+        return labels !== undefined && labels[composeMarks.service] !== compose?.hash
+      },
+    })
+  }
+
+  /** Whether Docker has left a request without a response for too long. */
+  get isOverdue(): boolean {
+    return this.#overdue > 0
+  }
+
+  /** Notes the options of a new endpoint, which Join does not repeat. */
+  noteOptions(endpoint: string, options: Readonly<Record<string, unknown>>): void {
+    this.#options.set(endpoint, protectionsOf(options))
+  }
+
+  /** Returns the options of an endpoint that this agent has created, if it still knows them. */
+  notedOptions(endpoint: string): Options | undefined {
+    return this.#options.get(endpoint)
+  }
+
+  /** Returns an attachment's own options, or undefined if they are unknown. */
+  optionsOf({ endpoint, options }: Attachment): Options | undefined {
+    return this.#options.get(endpoint) ?? (options && protectionsOf(options))
+  }
+
+  /** Asks Docker for the settings of networks that are new to the agent. */
+  loadNetworks(references: readonly NetworkReference[]): Promise<void> {
+    return this.#summaries.load(references)
+  }
+
+  /** Decides about a container. With `isUrgent`, no request goes to a Docker that is starting or overdue. */
+  async examine(record: Container, isUrgent = false): Promise<Examined> {
+    const maySend = !isUrgent || (!this.isOverdue && !this.#dependencies.directory.mayBeStarting)
+    const [labelled] = await Promise.all([
+      record.hook === undefined ? this.#label(record, isUrgent) : this.#labelHook(record, isUrgent),
+      maySend && this.waitFor(this.loadNetworks(record.networks)),
+    ])
+    const { container, originOf, imageFailure } = labelled
+    const subject = this.#subjectOf(labelled)
+    const declared = declaredBy(subject)
+    const lack =
+      labelled.lack ??
+      this.services.findLost(container, declared) ??
+      this.#findDropped(container, subject)
+    const hasOptions = record.networks.every(
+      (attachment) => this.optionsOf(attachment) !== undefined,
+    )
+    if (hasOptions && imageFailure === undefined && maySend)
+      void this.services.note(container, declared)
+    const isUncertain =
+      imageFailure?.isTemporary === true ||
+      record.networks.some((network) => this.#summaries.find(network) === undefined)
+    return {
+      container,
+      originOf,
+      imageFailure,
+      exposure: exposureOf({ ...subject, lack }),
+      isUncertain,
+    }
+  }
+
+  /** Returns the id of Docker's gateway bridge, which Docker creates when a container first needs it. */
+  async findGatewayBridge(): Promise<string | undefined> {
+    const reference = { id: '', name: gatewayBridge }
+    await this.waitFor(this.loadNetworks([reference]))
+    return this.#summaries.find(reference)?.id
+  }
+
+  /** Compares a container with its image, unless the origins of its labels are known. */
+  async compare(container: Container): Promise<ImageFailure | undefined> {
+    if (!this.#needsImage(container)) return undefined
+    const labels = await this.#readImage(container)
+    if ('failure' in labels) return labels.failure
+    return void this.#dependencies.records.compare(container, labels.labels)
+  }
+
+  /** Waits for a request that never rejects. */
+  async waitFor<Result>(request: Promise<Result>): Promise<Result | 'no response'> {
+    const result = await orAfter(limits.waitMs, request, 'no response' as const, this.#scope.clock)
+    if (result !== 'no response') return result
+    this.#overdue++
+    void request.then(() => this.#overdue--)
+    return result
+  }
+
+  async #readImage({ image }: Container): Promise<{ labels: Options } | { failure: ImageFailure }> {
+    const { docker, records } = this.#dependencies
+    const gone = { reason: 'Docker no longer has that image', isTemporary: !records.isLoaded }
+    const result = await this.waitFor(
+      docker.client.imageLabels(image).then(
+        (labels) => (labels === undefined ? { failure: gone } : { labels }),
+        (error: unknown) => ({ failure: { reason: errorMessage(error), isTemporary: true } }),
+      ),
+    )
+    return result === 'no response' ? { failure: lateImage } : result
+  }
+
+  #needsImage(container: Container): boolean {
+    const { records } = this.#dependencies
+    return Object.keys(labelsOf(container)).some((key) => !records.originOf(container.id, key))
+  }
+
+  async #label(container: Container, isUrgent: boolean): Promise<Labelled> {
+    const { records } = this.#dependencies
+    const isLate = isUrgent && this.isOverdue && this.#needsImage(container)
+    const imageFailure = isLate ? lateImage : await this.compare(container)
+    return { container, imageFailure, originOf: (label) => records.originOf(container.id, label) }
+  }
+
+  /** Compose 5.3 to 5.5 gives a hook the image, the volumes and the networks of its service, but not the labels. */
+  async #labelHook(hook: Container, isUrgent: boolean): Promise<Labelled> {
+    const { records, directory } = this.#dependencies
+    const own = await this.#label(hook, isUrgent)
+    const isOfService = ({ service, compose }: Container) =>
+      compose !== undefined &&
+      service?.project === hook.service?.project &&
+      service?.name === hook.service?.name
+    const original = hook.hook?.volumesFrom
+      .flatMap(
+        (id) =>
+          records.get(id) ?? (/^[0-9a-f]{64}$/.test(id) ? directory.read(id) : undefined) ?? [],
+      )
+      .find(isOfService)
+    const reason =
+      `it is a hook of service ${hook.service?.name}, whose labels Compose has not passed; ` +
+      'upgrade Compose to 5.6 or later'
+    const unlisted = {
+      ...own,
+      lack: { code: 'label-invalid', container: hook.name, reason },
+    } as const
+    if (original === undefined) {
+      const hasLists = records.existing.some(
+        (other) => isOfService(other) && !isEmpty(labelsOf(other)),
+      )
+      return hasLists && isEmpty(hook.labels) ? unlisted : own
+    }
+    if (records.get(original.id) === undefined) records.put(original)
+    const { originOf, imageFailure, exposure } = await this.examine(original, isUrgent)
+    if (isEmpty(original.labels)) return { ...own, lack: exposure.fault }
+    // An image that poses as a hook must not get the labels of another container, which may allow more.
+    const image = await this.#readImage(hook)
+    if ('failure' in image || composeMarks.hook in image.labels) return unlisted
+    const isOwn = (label: string) => own.originOf(label) === 'user'
+    const kept = Object.entries(hook.labels).filter(([label]) => isOwn(label))
+    return {
+      container: {
+        ...hook,
+        labels: { ...hook.labels, ...original.labels, ...Object.fromEntries(kept) },
+      },
+      originOf: (label) =>
+        isOwn(label) || !(label in original.labels) ? own.originOf(label) : originOf(label),
+      imageFailure: own.imageFailure ?? imageFailure,
+      lack: exposure.fault,
+    }
+  }
+
+  #subjectOf({ container, originOf }: Labelled): Subject {
+    const { state, docker, records } = this.#dependencies
+    const optionsOf = (attachment: Attachment) => {
+      const own = this.optionsOf(attachment) ?? {}
+      return { ...lostOptions(records.rememberedOf(container, attachment.name), own), ...own }
+    }
+    const sources = { store: state.store, docker, summaries: this.#summaries, optionsOf }
+    const interfaces = interfacesOf(sources, container)
+    return { name: container.name, labels: labelsOf(container), originOf, interfaces }
+  }
+
+  /** The only remaining sign of an egress list that an old Compose has dropped is its `dns` line. */
+  #findDropped(container: Container, { labels, interfaces }: Subject): Problem | undefined {
+    if (container.config?.dnsServers[0] !== dnsProxyAddress || !isOfOldCompose(container))
+      return undefined
+    const own = interfaces.filter(({ driver }) => driver === 'midonet')
+    const settings = [labels, ...own.flatMap(({ options, defaults }) => [options, defaults])]
+    const hasPolicy =
+      this.#dependencies.state.defaultEgress !== undefined ||
+      settings.some((given) => filterLabels.some((key) => key in given))
+    return own.length === 0 || hasPolicy
+      ? undefined
+      : { code: 'compose-too-old', container: container.name, required: passingCompose }
+  }
+}
+
+const lateImage: ImageFailure = {
+  reason: 'Docker did not describe that image in time',
+  isTemporary: true,
+}

@@ -1,0 +1,53 @@
+/** The settings of Docker's networks of all drivers. They never change, so Docker is asked only for an unknown one. */
+import { idle, type Loop } from '../../runtime/loop.ts'
+import type { Scope } from '../../runtime/scope.ts'
+import { onEvent } from '../../runtime/trigger.ts'
+import type { NetworkSummary } from './docker.ts'
+import type { DockerEvent } from './docker-events.ts'
+import { type DockerMirror, dockerProblem } from './mirror.ts'
+
+/** A network as a container refers to it. Until the container's first start, it has only what the user typed. */
+export interface NetworkReference {
+  readonly id: string
+  readonly name: string
+}
+
+/** The last listing. */
+export class NetworkSummaries {
+  readonly #loop: Loop
+  #all: readonly NetworkSummary[] = []
+
+  constructor(scope: Scope, docker: Pick<DockerMirror, 'client' | 'events'>) {
+    this.#loop = scope.loop({
+      name: 'docker-network-summaries',
+      firstMs: idle,
+      hasCooldown: false,
+      triggers: [onEvent(docker.events, (event) => this.#follow(event))],
+      problem: dockerProblem,
+      pass: async () => {
+        this.#all = await docker.client.summaries()
+      },
+    })
+  }
+
+  find({ id, name }: NetworkReference): NetworkSummary | undefined {
+    if (id !== '') return this.#all.find((network) => network.id === id)
+    return (
+      this.#all.find((network) => network.name === name) ??
+      this.#all.find((network) => name.length >= 12 && network.id.startsWith(name))
+    )
+  }
+
+  /** Lists the networks if one of these is unknown. Never rejects. */
+  async load(references: readonly NetworkReference[]): Promise<void> {
+    if (references.some((reference) => this.find(reference) === undefined)) await this.#loop.run()
+  }
+
+  /** The name of a deleted network may return with another driver. Schedules no pass. */
+  #follow({ type, action, id }: DockerEvent): false {
+    if (type === 'any') this.#all = []
+    else if (type === 'network' && (action === 'destroy' || action === 'remove'))
+      this.#all = this.#all.filter((network) => network.id !== id)
+    return false
+  }
+}
