@@ -3,6 +3,7 @@
  * works while Docker is down or still starting containers.
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
+import { SocketAddress } from 'node:net'
 import type { Engine } from '../engine.ts'
 import { namesOf, networkKeyOf, networkOf } from './application.ts'
 import { Station } from './station.ts'
@@ -24,6 +25,10 @@ export interface Inspected {
       >
     >
   }
+}
+
+function formatIpv6(hex: string): string {
+  return new SocketAddress({ address: hex.replace(/\w{4}(?!$)/g, '$&:'), family: 'ipv6' }).address
 }
 
 /** One run of a container. */
@@ -80,10 +85,13 @@ export class Container extends Station {
 
   /** Reads the addresses and the default route. @throws if the container has ended */
   refresh(): void {
-    const routes = readFileSync(`/proc/${this.#pid}/net/route`, 'utf8')
-    const [, hex] = /^\S+\t0{8}\t(\w{8})/m.exec(routes) ?? []
+    const read = (table: string) => readFileSync(`/proc/${this.#pid}/net/${table}`, 'utf8')
+    const [, hex] = /^\S+\t0{8}\t(\w{8})/m.exec(read('route')) ?? []
     this.gateway = hex && networkOf(Buffer.from(hex, 'hex').reverse().join('.'))
-    this.addresses = this.readAddresses().filter(networkOf)
+    // Node.js omits an interface without a carrier, but the probes must also try a closed one.
+    const four = read('fib_trie').match(/[\d.]+(?=\n\s+\/32 host LOCAL)/g) ?? []
+    const six = (read('if_inet6').match(/^\w{32}/gm) ?? []).map(formatIpv6)
+    this.addresses = [...new Set([...four, ...six.sort()])].filter(networkOf)
   }
 }
 

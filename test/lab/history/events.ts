@@ -438,6 +438,9 @@ const starts = {
   // `npm test` has no Compose that passes the driver options of a service's network.
   create: ({ world }) => world.create(),
   async upgrade({ world, machine, invariants }) {
+    // The release applies the labels also on an unfiltered MidoNet network.
+    const services = world.application.services.map((service) => ({ ...service, unfiltered: [] }))
+    world.application = { ...world.application, services }
     await world.up()
     // The clients resolve names and open connections, which must survive the upgrade.
     await invariants.tryAllowed()

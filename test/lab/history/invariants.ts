@@ -59,6 +59,9 @@ const limits = {
   pending: 50,
 } as const
 
+/** The problems that may explain why an interface is closed. */
+const closureCauses = ['service-list-lost', 'label-invalid']
+
 /** Runs the attempts in batches, so that they neither overflow a queue of the agent nor occupy a processor. */
 async function paced<T, R>(items: readonly T[], attempt: (item: T) => Promise<R>): Promise<R[]> {
   const results: Promise<R>[] = []
@@ -486,6 +489,7 @@ export class Invariants {
       const subject = containers.find((container) => isAbout(message, container))
       if (subject === undefined) return false
       if (code === 'policy-after-upgrade') return subject.isExempt
+      if (closureCauses.includes(code)) return this.#closed.includes(subject)
       if (code === 'service-name-lost') return exceptions.hasLostAlias(subject)
       const [, entry, network = ''] = /entry "(.+?)" on network \w+_(\w+)/.exec(message) ?? []
       if (code !== 'policy-entry-unused' || entry === undefined) return false

@@ -114,7 +114,9 @@ function attachmentsOf(application: Application, service: string) {
   return networks
     .filter(({ name }) => name in own)
     .map((network) => {
-      const given = (direction: Direction) => own[network.name]?.[direction] ?? labels?.[direction]
+      // The label `unfiltered` leaves a network only its options and its defaults.
+      const here = isUnfiltered(application, { service, network: network.name }) ? {} : labels
+      const given = (direction: Direction) => own[network.name]?.[direction] ?? here?.[direction]
       const isObserved = own[network.name]?.isObserved || labels?.isObserved || network.isObserved
       // The default of another project's network applies on that network alone.
       const defaults: Options = (createdOn ?? network.name) === network.name ? network : {}
@@ -133,9 +135,12 @@ function attachmentsOf(application: Application, service: string) {
 /** Returns whether a service asks for a list in any direction. */
 export function asksForList(application: Application, service: string): boolean {
   const all = attachmentsOf(application, service)
-  if (all.length > 0) return all.some(({ asked }) => asked.length > 0)
   const { labels = {} } = serviceOf(application, service) ?? {}
-  return !labels.isObserved && directions.some((direction) => restricts(labels[direction]))
+  const isObserved = all.length > 0 ? all.every((one) => one.isObserved) : labels.isObserved
+  return (
+    all.some(({ asked }) => asked.length > 0) ||
+    (!isObserved && directions.some((direction) => restricts(labels[direction])))
+  )
 }
 
 function isUnfiltered(application: Application, { service, network }: Side): boolean {

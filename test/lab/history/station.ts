@@ -3,8 +3,6 @@ import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { closeSync, openSync } from 'node:fs'
 import { createServer, Socket } from 'node:net'
-import { networkInterfaces } from 'node:os'
-import { inNamespace } from '../../../datapath/linux/namespace.ts'
 import { lookUp } from '../dns-upstream.ts'
 import { bindSocket, Talk } from '../traffic/sockets.ts'
 import type { Port } from './oracle.ts'
@@ -49,11 +47,6 @@ export class Station {
     this.#open.clear()
     if (this.#fd !== undefined) closeSync(this.#fd)
     this.#fd = undefined
-  }
-
-  readAddresses(): string[] {
-    const all = Object.values(inNamespace(this.#namespace, networkInterfaces))
-    return all.flatMap((addresses) => addresses ?? []).map(({ address }) => address)
   }
 
   /** Starts servers that greet with the station's ID. A TCP server then echoes its input. */
