@@ -1,4 +1,5 @@
 /** The wording that `midonet inspect` and the console share. */
+import { unfilteredLabel } from '../names/option-names.ts'
 import type { Bandwidth, EndpointSummary, Flow } from './inspect-view.ts'
 
 /** Formats a flow's protocol and port, as in `tcp 80`. */
@@ -47,4 +48,9 @@ export function bandwidthText({ ingressKbps, egressKbps }: Bandwidth): string {
 function rateText(kbps: number): string {
   if (kbps >= 1e6) return `${kbps / 1e6} Gbit/s`
   return kbps >= 1e3 ? `${kbps / 1e3} Mbit/s` : `${kbps} kbit/s`
+}
+
+/** Describes the networks on which a container with a policy is open on purpose. */
+export function unfilteredText(networks: readonly string[]): string {
+  return `Its label ${unfilteredLabel} leaves it open on ${networks.join(', ')}.`
 }

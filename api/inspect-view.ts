@@ -255,6 +255,8 @@ export interface RecentConnections {
 export interface ContainerDetails extends ContainerSummary, RecentConnections {
   readonly type: 'container'
   readonly endpoints: readonly EndpointDetails[]
+  /** The networks that its label leaves open on purpose. Only the agent of its own host knows them. */
+  readonly unfiltered?: readonly string[]
   /** The pools of which the container is a member. */
   readonly pools: readonly {
     readonly id: string

@@ -58,12 +58,14 @@ export const exposureProblems = {
       project: string
       service: string
       lists: readonly string[]
+      /** The files that had the list, and those of them that were left out. */
       files: readonly string[]
+      missing: readonly string[]
     },
   ) =>
     `container ${p.container} lacks the ${p.lists.join(' and ')} list that service ${p.service} had, because Compose ` +
-    `ran without ${p.files.join(', ')}; add ${p.files.map((file) => `-f ${file}`).join(' ')}, ` +
-    `or to run the service open: midonet policy release ${p.project} ${p.service}`,
+    `ran without ${p.missing.join(', ')}; run it with ${p.files.map((file) => `-f ${file}`).join(' ')}, ` +
+    `or to start the service open: midonet policy release ${p.project} ${p.service}`,
   'compose-too-old': (p: Container & { required: string }) =>
     `container ${p.container} has the dns line of an egress list but no policy, and Compose before ${p.required} ` +
     'ignores a service\'s driver_opts; write its lists as labels, such as "labels: { org.midonet.egress: none }", ' +

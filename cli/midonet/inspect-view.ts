@@ -6,6 +6,7 @@ import {
   destinationText,
   listsText,
   serviceText,
+  unfilteredText,
 } from '../../api/inspect-text.ts'
 import type {
   BalancerSummary,
@@ -110,11 +111,14 @@ function policyLines(rules: readonly PolicyRule[]): Lines {
 }
 
 function containerSections(container: ContainerDetails): readonly Lines[] {
-  const { name, host, isInterface, endpoints, pools } = container
+  const { name, host, isInterface, endpoints, pools, unfiltered } = container
   const rules = (all: readonly PolicyRule[]) =>
     all.length === 0 ? 'not filtered' : policyLines(all)
   return [
-    [`${isInterface ? 'Interface' : 'Container'} ${name} on host ${host}`],
+    [
+      `${isInterface ? 'Interface' : 'Container'} ${name} on host ${host}`,
+      ...(unfiltered ? [unfilteredText(unfiltered)] : []),
+    ],
     ...endpoints.map((endpoint) =>
       section(
         `Network ${endpoint.network}`,

@@ -1,6 +1,6 @@
 /** The page of one container. It shows the same description as `midonet inspect`. */
 import { useEffect, useState } from 'preact/hooks'
-import { bandwidthText, listsText } from '../../api/inspect-text.ts'
+import { bandwidthText, listsText, unfilteredText } from '../../api/inspect-text.ts'
 import type { ContainerDetails, EndpointDetails, PolicyRule } from '../../api/inspect-view.ts'
 import { linkTo } from '../address.ts'
 import { AgentError, callApi, type PageProps } from '../agent.ts'
@@ -53,6 +53,7 @@ function Details({ view, container }: Pick<PageProps, 'view'> & { container: Con
         <a href={linkTo('why', { from: name })}>Trace from here</a>
         <a href={linkTo('map', { view: 'topology', container: name })}>Show its topology</a>
       </p>
+      {container.unfiltered && <p>{unfilteredText(container.unfiltered)}</p>}
       {endpoints.map((endpoint) => (
         <Endpoint key={endpoint.id} endpoint={endpoint} />
       ))}

@@ -28,6 +28,7 @@ export interface InspectorDependencies
   extends Pick<Core, 'store' | 'hostId' | 'names' | 'selector'> {
   readonly docker: Pick<Core['docker'], 'refresh' | 'listContainers' | 'isExpected' | 'client'>
   readonly forwarding: Pick<Core['forwarding'], 'call'>
+  readonly containers: Pick<Core['containers'], 'unfilteredOf'>
 }
 
 /** Describes the objects of the cluster as they are now. */
@@ -64,7 +65,14 @@ export class Inspector implements InspectSource {
       ...endpoint,
       needsAgent: await this.#dependenceOf(endpoint.id),
     }))
-    return { ...described, endpoints: await Promise.all(endpoints) }
+    const unfiltered = await this.#dependencies.containers.unfilteredOf(
+      described.endpoints[0]?.id ?? '',
+    )
+    return {
+      ...described,
+      endpoints: await Promise.all(endpoints),
+      ...(unfiltered.length > 0 && { unfiltered }),
+    }
   }
 
   async #dependenceOf(port: string): Promise<readonly AgentDependence[] | undefined> {

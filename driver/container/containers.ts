@@ -40,6 +40,8 @@ export interface Containers {
   readonly selector: Selector
   /** Lets the services of a project, or one of them, run without the lists that they had. Returns their names. */
   release(project: string, service: string | undefined): Promise<readonly string[]>
+  /** Returns the networks on which the container of an endpoint is open on purpose. */
+  unfilteredOf(endpoint: string): Promise<readonly string[]>
   /** Returns the notes of `midonet status`. */
   readonly notes: () => readonly string[]
 }
@@ -65,6 +67,11 @@ export function startContainers(scope: Scope, dependencies: ContainersDependenci
     await Promise.all([pending.run(), closures.run()])
     return names
   }
+  const unfilteredOf = async (endpoint: string) => {
+    const record = records.ofEndpoint(endpoint)
+    const examined = record && (await examiner.examine(record, true))
+    return examined?.exposure.unfiltered.map(({ network }) => network) ?? []
+  }
   return {
     records,
     inspections,
@@ -74,6 +81,7 @@ export function startContainers(scope: Scope, dependencies: ContainersDependenci
     closures,
     selector,
     release,
+    unfilteredOf,
     notes,
   }
 }

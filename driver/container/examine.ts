@@ -135,7 +135,7 @@ export class Examiner {
       void this.services.note(container, declared)
     const isUncertain =
       imageFailure?.isTemporary === true ||
-      record.networks.some((network) => this.#summaries.find(network) === undefined)
+      record.networks.some((network) => !this.#summaries.isKnown(network))
     return {
       container,
       originOf,

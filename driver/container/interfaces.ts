@@ -111,7 +111,10 @@ function mayLackGateway(
   { store, summaries }: InterfaceSources,
   { id = '', network, driver }: Interface,
 ): boolean {
-  if (driver !== 'midonet') return summaries.find({ id, name: network })?.driver !== 'bridge'
+  if (driver !== 'midonet')
+    return !['bridge', 'macvlan', 'ipvlan'].includes(
+      summaries.find({ id, name: network })?.driver ?? '',
+    )
   const stored = store.get('network', id)
   return stored !== undefined && bypassesGroups(stored)
 }

@@ -116,7 +116,7 @@ export class ContainerRecords {
     this.#file.saveWithin(0)
   }
 
-  /** Returns what the agent has closed in a container (closures.ts). */
+  /** Returns what the agent has closed in a container (closure.ts). */
   closedOf(id: string): readonly string[] {
     return this.#stored.get(id)?.closed ?? []
   }

@@ -20,13 +20,18 @@ import type { InterfaceAddresses } from '../engine/docker.ts'
 export interface SandboxLinks {
   /** Returns the paths of the containers' namespaces in a directory of Docker's. */
   list(directory: string): readonly string[]
-  /**
-   * Closes an interface. Returns undefined if the namespace is gone or lacks it. While the container `isStarting`,
-   * that is also the result for an interface to which Docker has yet to add its gateway.
-   */
-  close(sandbox: string, target: InterfaceAddresses, isStarting: boolean): Closed | undefined
+  /** Closes an interface. Returns undefined if the namespace is gone, or does not have it yet. */
+  close(sandbox: string, target: InterfaceAddresses, search: Search): Closed | undefined
   /** Opens an interface, if it exists. */
   open(sandbox: string, target: InterfaceAddresses, gateways: readonly string[]): void
+}
+
+/** The circumstances in which an interface is looked for. */
+export interface Search {
+  /** Whether Docker has named the namespace. In any other, a MAC address alone may be another container's. */
+  readonly isKnown: boolean
+  /** Whether Docker may have yet to add a gateway to the interface. */
+  readonly isStarting: boolean
 }
 
 /** A closed interface. */
@@ -71,39 +76,40 @@ export function sandboxLinks(
   }
   return {
     list: (directory) => listed(directory, /^[0-9a-f]{12}$/),
-    close: (sandbox, target, isStarting) =>
+    close: (sandbox, target, { isKnown, isStarting }) =>
       within(sandbox, (links) => {
-        const link = findLink(links, target)
+        const link = findLink(links, target, isKnown)
         if (link === undefined) return undefined
         const routes = defaultRoutesOf(links)
-        if (!setPeer(sandbox, links, link, false) && link.up) {
+        if (!setPeer(sandbox, links, link, false)) {
           // Docker could not add a gateway to a link that is down, and the start would fail with an obscure error.
-          if (isStarting && routes.length === 0) return undefined
-          links.setDown(link.name)
-        } else if (isStarting && !link.up) return undefined
+          if (isStarting && (!link.up || (routes.length === 0 && !isKnown))) return undefined
+          if (link.up) links.setDown(link.name)
+        }
         return { hasDefaultRoute: routes.every((route) => route.interface === link.name) }
       }),
     open: (sandbox, target, gateways) =>
       within(sandbox, (links) => {
-        const link = findLink(links, target)
+        const link = findLink(links, target, true)
         if (link !== undefined && !setPeer(sandbox, links, link, true) && !link.up)
           restore(links, link, target, gateways)
       }),
   }
 }
 
-/** A link that is down has lost its IPv6 address, so one without IPv4 is found by its MAC address alone. */
-function findLink(links: RouteLinks, { mac, addresses }: InterfaceAddresses): Link | undefined {
+/** A link that is down has lost its IPv6 addresses, and gVisor takes all addresses from the kernel. */
+function findLink(
+  links: RouteLinks,
+  { mac, addresses }: InterfaceAddresses,
+  isKnown: boolean,
+): Link | undefined {
   const wanted = addresses.map((cidr) => canonicalAddress(addressOf(cidr)))
   const holders = [...links.addresses(), ...links.addresses6()]
     .filter(({ cidr }) => wanted.includes(addressOf(cidr)))
     .map((address) => address.interface)
   const candidates = links.list().filter((link) => mac === '' || link.mac === mac)
-  const hasIpv4 = wanted.some((address) => !address.includes(':'))
-  return (
-    candidates.find(({ name }) => holders.includes(name)) ??
-    (hasIpv4 || mac === '' ? undefined : candidates[0])
-  )
+  const only = isKnown && mac !== '' && candidates.length === 1 ? candidates[0] : undefined
+  return candidates.find(({ name }) => holders.includes(name)) ?? only
 }
 
 function defaultRoutesOf(links: RouteLinks) {

@@ -45,10 +45,18 @@ export class ServiceLists {
     if (source === undefined || stored === undefined || secondsOf(container) < stored.firstS)
       return undefined
     const lists = stored.lists.filter((direction) => !declared.includes(direction))
-    const files = stored.files.filter((file) => !source.files.includes(file))
-    if (lists.length === 0 || files.length === 0) return undefined
-    const { project, service } = source
-    return { code: 'service-list-lost', container: container.name, project, service, lists, files }
+    const { project, service, files } = stored
+    const missing = files.filter((file) => !source.files.includes(file))
+    if (lists.length === 0 || missing.length === 0) return undefined
+    return {
+      code: 'service-list-lost',
+      container: container.name,
+      project,
+      service,
+      lists,
+      files,
+      missing,
+    }
   }
 
   /** Records the lists of a service's container, once. After a failure, the next call tries again. Never rejects. */

@@ -16,6 +16,8 @@ export interface NetworkReference {
 export class NetworkSummaries {
   readonly #loop: Loop
   #all: readonly NetworkSummary[] = []
+  /** The ids that a listing has lacked. A container can still refer to a deleted network. */
+  readonly #absent = new Set<string>()
 
   constructor(scope: Scope, docker: Pick<DockerMirror, 'client' | 'events'>) {
     this.#loop = scope.loop({
@@ -38,13 +40,23 @@ export class NetworkSummaries {
     )
   }
 
+  /** Returns whether a listing has shown a network, or its absence. */
+  isKnown(reference: NetworkReference): boolean {
+    return this.#absent.has(reference.id) || this.find(reference) !== undefined
+  }
+
   /** Lists the networks if one of these is unknown. Never rejects. */
   async load(references: readonly NetworkReference[]): Promise<void> {
-    if (references.some((reference) => this.find(reference) === undefined)) await this.#loop.run()
+    if (references.every((reference) => this.isKnown(reference))) return
+    await this.#loop.run()
+    if (this.#loop.isFailing) return
+    for (const reference of references)
+      if (reference.id !== '' && !this.isKnown(reference)) this.#absent.add(reference.id)
   }
 
   /** The name of a deleted network may return with another driver. Schedules no pass. */
   #follow({ type, action, id }: DockerEvent): false {
+    if (type === 'any' || (type === 'network' && action === 'create')) this.#absent.clear()
     if (type === 'any') this.#all = []
     else if (type === 'network' && (action === 'destroy' || action === 'remove'))
       this.#all = this.#all.filter((network) => network.id !== id)

@@ -64,7 +64,7 @@ export function findListProblems(
   return [{ code: 'policy-bypassed', ...attachment, listNetwork: nameOf(bypassed) }, ...problems]
 }
 
-/** Returns the options of a container on a network of another driver. With a list, closures.ts closes its interface. */
+/** Returns the options of a container on a network of another driver. With a list, its interface is closed. */
 export function findForeignProblems(
   { name: container, networks }: RunningContainer,
   { id, networkName: network }: RunningContainer['endpoints'][number],

@@ -5,6 +5,7 @@ import { lingerMs } from '../../policy/dns/proxy.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { lookUp, MockUpstream, setResolvers } from '../lab/dns-upstream.ts'
 import { Engine, EngineError, outsideAddress } from '../lab/engine.ts'
+import { measureClosure } from './closures.ts'
 import { firstPort, newConnections, pairTo, start } from './connection-pairs.ts'
 import { measureWays } from './connections.ts'
 import { compareAttach, median } from './docker.ts'
@@ -34,6 +35,7 @@ export async function* benchPolicy(): AsyncGenerator<Row> {
     yield* compareConnections(engine)
     yield await compareStart('policy-start', engine)
     yield await compareLabelledStart(engine)
+    yield await measureClosure(engine, 'ruled', 'plain')
     yield* await compareLookups(engine, upstream)
   } finally {
     upstream.close()

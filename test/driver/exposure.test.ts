@@ -190,7 +190,7 @@ function deployer(world: ContainerWorld) {
 
 const lost = {
   message:
-    /lacks the egress list .* without b.yaml; add -f b.yaml, .* midonet policy release shop app$/,
+    /lacks the egress list .* without b.yaml; run it with -f a.yaml -f b.yaml, .* midonet policy release shop app$/,
 }
 
 test('a service keeps its list if a file is left out, and loses it if the same files have none', async (t) => {

@@ -4,6 +4,7 @@ import { type FlowFilter, flowRoutes } from '../../api/diagnostics.ts'
 import type { FlowList } from '../../api/inspect-view.ts'
 import type { Core, Feature } from '../../core/core.ts'
 import type { DnsFeature } from '../../policy/dns/feature.ts'
+import { formatProblem } from '../../problems/index.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
 import { quickDependencies, type TraceCore } from '../../trace/dependencies.ts'
@@ -58,8 +59,24 @@ export function startFlows(
       ...(progress === 'nothing' ? [{ code: 'waiting' }] : []),
     ]
     const isCut = gaps.length > 0
-    const notes = record.notesOn(filter)
+    const notes = [...record.notesOn(filter), ...describeClosures(core, filter)]
     return { flows, isCut, ...(isCut && { gaps }), ...(notes.length > 0 && { notes }) }
   }
   return { routes: flowRoutes(acrossHosts(core, list)), list }
+}
+
+/** The traffic of a closed interface never reaches the datapath, so it has no lines. */
+function describeClosures(
+  { containers, selector }: Pick<Core, 'containers' | 'selector'>,
+  { name, from, to }: FlowFilter,
+): readonly string[] {
+  const closures = containers.closures.problems.filter(
+    (problem) => problem.code === 'interface-closed',
+  )
+  const mentioned = closures.map(({ container }) => ({ name: container }))
+  const typed = [name, from, to].filter((one) => one !== undefined)
+  const selected = typed.flatMap((one) => selector.findPast(one, mentioned)?.containers ?? [])
+  return closures
+    .filter(({ container }) => typed.length === 0 || selected.includes(container))
+    .map(formatProblem)
 }

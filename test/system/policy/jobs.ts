@@ -9,6 +9,7 @@ const history = { files: ['system/policy/history'] }
 const historyNeeds = ['conda-compose', latestPlugin] as const
 const tls = { name: 'lists-tls', files: ['system/policy/tls'] }
 const labels = { files: ['system/policy/labels'] }
+const closed = { name: 'closed-interfaces', files: ['system/policy/closed'] }
 const names = { name: 'dns-names', files: ['system/policy/names'] }
 
 export const jobs: readonly Job[] = [
@@ -39,8 +40,10 @@ export const jobs: readonly Job[] = [
   { files: ['system/policy/selection'], shards: ['faults'], needs: ['conda-compose'] },
   { files: ['system/policy/lost-options'], shards: ['faults'] },
   { files: ['system/policy/two-networks'], shards: ['faults'] },
+  { ...closed, shards: ['faults'] },
   { ...dns, shards: ['default', 'faults'] },
   { ...tls, shards: ['default', 'faults'] },
+  { ...closed, shards: ['optional'], ...against('docker', 'sid') },
   { ...names, shards: ['faults'] },
   { ...names, shards: ['optional'], ...against('docker', 'sid') },
   {

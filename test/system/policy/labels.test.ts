@@ -143,9 +143,9 @@ scenario("an image's label restricts a container, and never widens it", async (t
   t.is(await leaks(), 0)
 })
 
-scenario('a label without a MidoNet network is a problem', async (t) => {
+scenario('a label of a container without a namespace of its own is a problem', async (t) => {
   await engine.sleeper('owner', 'red')
-  for (const on of ['bridge', 'host', 'container:owner']) {
+  for (const on of ['host', 'container:owner']) {
     await engine.sleeper('app', on, ...label('egress', 'none'))
     await eventually(t, codes, ['label-without-network'])
     await engine.mustDocker('rm', '-f', 'app')

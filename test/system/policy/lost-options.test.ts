@@ -42,7 +42,7 @@ scenario('security groups and limits are restored, or the container does not sta
 scenario('a list on a network of another driver is a problem', async (t) => {
   await engine.mustDocker('network', 'create', 'forgotten')
   await engine.sleeper('app', withPolicy('forgotten', { egress: 'none' }))
-  await eventually(t, codes, ['options-ignored'])
+  await eventually(t, codes, ['interface-closed', 'options-ignored'])
   await engine.mustDocker('rm', '-f', 'app')
   await eventually(t, codes, [])
 })

@@ -79,8 +79,19 @@ test.serial('services are peers by name, through their VIPs and their tasks', as
     await eventually(t, async () => (await fetch()).stdout.trim(), 'app')
   }
 
-  const notes = async () => String((await near.status()).notes)
-  await eventually(t, notes, /service app: .* does not apply to Swarm's network ingress.*mode=host/)
+  // All tasks with published ports share Swarm's own network. Only those without a policy reach each other there.
+  for (const [name, port] of Object.entries({ first: 8081, second: 8082 })) {
+    await create(name, 'm1', {}, '--publish', `${port}:80`)
+    await swarm.converged(name)
+  }
+  const onMesh = async (name: string) =>
+    near.address(await near.mustDocker('ps', '-q', '-f', `name=${name}`), 'ingress')
+  t.is(await get(near, 'first', await onMesh('second')), 'second')
+  t.is(await get(near, 'first', await onMesh('app')), '')
+  t.is(await get(near, 'app', await onMesh('first')), '')
+  t.regex((await near.midonet('policy', 'show', 'app')).stdout, / on ingress: closed/)
+  // The far end is down, so nothing has changed in the task.
+  t.regex((await inTask(near, 'app', 'ip', 'link')).stdout, /NO-CARRIER/)
   t.deepEqual((await near.status()).problems, [])
   // An egress list denies before the balancer has chosen a task.
   t.regex((await near.midonet('flows', '--denied', 'app')).stdout, / other +tcp 80/)

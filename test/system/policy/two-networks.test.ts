@@ -76,17 +76,16 @@ scenario('a published port is open to the clients in either ingress list', async
   t.is(await tryFrom('db', await engine.address('web', 'back')), 'timeout')
 })
 
-scenario('a network without a list stays open and is reported until it has one', async (t) => {
+scenario('a network without a list gets the other one, until it has its own', async (t) => {
   await startScript(t, 'outside', httpScript('outside', 80))
   await engine.sleeper('app', withPolicy('front', { egress: 'none' }), ...proxyDns)
   await connect('back', 'app')
-  t.is(await fetchFrom('app', remote.public), 'outside')
-  await eventually(t, codes, ['policy-bypassed'])
-  t.regex(await output('policy', 'show'), /warning: .* egress list on front, .* none on back/)
-  t.regex(await output('trace', 'app', `${remote.public}:80`), /bypasses the egress list on front/)
+  t.is(await tryFrom('app', remote.public), 'refused')
+  t.is(await tryFrom('app', await engine.address('db', 'back')), 'refused')
   await engine.mustDocker('network', 'disconnect', 'back', 'app')
   await connect('back', 'app', { egress: 'any' })
-  await eventually(t, codes, [])
+  t.is(await fetchFrom('app', remote.public), 'outside')
+  t.deepEqual(await codes(), [])
 })
 
 scenario('an alias with dots matches its container, also on an internal network', async (t) => {
