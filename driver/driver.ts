@@ -17,7 +17,6 @@ import { checkTask } from './container/task-check.ts'
 import { type DriverState, RecentCalls } from './context.ts'
 import { AttachmentNames } from './dns/attachments.ts'
 import { EngineDns } from './dns/engine-dns.ts'
-import type { Sandboxes } from './dns/server.ts'
 import { type HostsFiles, NameSync } from './dns/sync.ts'
 import { Takeovers } from './dns/takeovers.ts'
 import { answerUnrouted } from './dns/unrouted-proxy.ts'
@@ -39,6 +38,7 @@ import { Reconciler, type ReconcilerTimers } from './reconcile/reconciler.ts'
 import { findRemovedSandboxes } from './reconcile/removed-sandboxes.ts'
 import { followSubnets } from './reconcile/reserved-subnets.ts'
 import { followStoredLists } from './reconcile/stored-lists.ts'
+import type { Sandboxes } from './sandboxes.ts'
 import { LocalTasks } from './swarm/local-tasks.ts'
 import { ServiceWatch } from './swarm/service-watch.ts'
 
@@ -151,7 +151,12 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   const { identifier, examiner, records } = containers
   const context = {
     ...state,
-    ...{ identifier, examiner, records, engineDns, nameSync, hasRemovedSandbox },
+    identifier,
+    examiner,
+    records,
+    engineDns,
+    nameSync,
+    hasRemovedSandbox,
     isDockerStarting: () => docker.mayBeStarting,
     checkTask: (task: Examined) => checkTask({ store, client, examiner }, task),
   }

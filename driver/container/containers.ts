@@ -1,9 +1,9 @@
 /** The parts that know this host's Docker containers. */
 import type { Scope } from '../../runtime/scope.ts'
 import type { DriverState } from '../context.ts'
-import type { Sandboxes } from '../dns/server.ts'
 import type { KnownEngine } from '../engine/known-engine.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
+import type { Sandboxes } from '../sandboxes.ts'
 import { startChecks } from './checks.ts'
 import { Closures } from './closures.ts'
 import { DockerDirectory } from './directory.ts'

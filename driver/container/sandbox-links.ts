@@ -13,8 +13,8 @@ import { RouteLinks } from '../../datapath/linux/rtnetlink.ts'
 import { formatMac } from '../../packet/address.ts'
 import { addressOf, canonicalAddress } from '../../topology/cidr.ts'
 import { hasCode } from '../../values/error.ts'
-import type { Sandboxes } from '../dns/server.ts'
 import type { InterfaceAddresses } from '../engine/docker.ts'
+import type { Sandboxes } from '../sandboxes.ts'
 
 /** The access to the interfaces of containers. All methods throw LinkError or SystemCallError. */
 export interface SandboxLinks {

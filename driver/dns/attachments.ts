@@ -22,9 +22,10 @@ import type { Revision } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import type { DriverState } from '../context.ts'
 import { DriverError } from '../error.ts'
+import type { Sandboxes } from '../sandboxes.ts'
 import { NameOwners } from './owners.ts'
 import { fromAnyServer } from './redirect.ts'
-import { NameServer, type NameTable, type Sandboxes } from './server.ts'
+import { NameServer, type NameTable } from './server.ts'
 
 /** Intervals and size limits of the name resolution. */
 export const limits = {

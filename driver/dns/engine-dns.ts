@@ -76,6 +76,13 @@ export class EngineDns {
     return readDaemonDns(this.#dependencies.dockerSocket)
   }
 
+  /** Returns the DNS servers of a container, which are those of dockerd unless it has its own. None if unknown. */
+  serversOf({ config }: Container): readonly string[] {
+    if (config?.dnsServers.length !== 0) return config?.dnsServers ?? []
+    const { servers, isInForce } = this.daemon()
+    return isInForce ? servers : []
+  }
+
   /** Returns whether Docker may let the queries of a container without a DNS server leave an internal network. */
   leaksQueries(): boolean {
     if (!this.isOld || !mayHaveLoopbackServer()) return false

@@ -3,9 +3,7 @@
  * match the name in each query, because one socket may query both servers.
  */
 import { groupBy } from '../../topology/group-by.ts'
-
-/** The address of Docker's embedded DNS server in each container. */
-export const dockerResolver = '127.0.0.11'
+import { dockerResolver } from '../sandboxes.ts'
 
 /** The offset of the query name, after the UDP and DNS headers (RFC 1035, 4.1). */
 const nameOffset = 8 + 12

@@ -11,6 +11,7 @@ import { createSocket, type Socket } from 'node:dgram'
 import { once } from 'node:events'
 import createDebug from 'debug'
 import dns from 'dns-packet'
+import type { Sandboxes } from '../sandboxes.ts'
 import { fromDocker, type Redirect } from './redirect.ts'
 
 const log = createDebug('midonet:driver')
@@ -28,14 +29,6 @@ const serverFailure = 2
 
 /** IPv4 and IPv6 addresses by lower-case name. */
 export type NameTable = ReadonlyMap<string, readonly string[]>
-
-/** Access to the network namespaces of containers, by Docker's sandbox path. */
-export interface Sandboxes {
-  /** Runs `work` in a namespace. `work` must be synchronous. */
-  enter<T>(sandbox: string, work: () => T): T
-  /** Runs `nft -f` in the current namespace. */
-  nft(script: string): Promise<{ readonly code: number | undefined; readonly stderr: string }>
-}
 
 /** A failure to redirect queries to the server. The message includes the output of nft. */
 export class NameServerError extends Error {

@@ -24,6 +24,7 @@ import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { linkNames } from '../model/endpoint/link-names.ts'
 import { attachBalancers, balancedNetworks, candidateNetworks } from '../model/network/balancer.ts'
+import type { Sandboxes } from '../sandboxes.ts'
 import { hasEntries, type LockFile, updateFile, withEntries } from './hosts-file.ts'
 import {
   affectsNames,
@@ -35,7 +36,7 @@ import {
   sharedNetworks,
   writeNames,
 } from './registry.ts'
-import { NameServer, type NameTable, type Sandboxes } from './server.ts'
+import { NameServer, type NameTable } from './server.ts'
 import { StartingFiles } from './starting.ts'
 
 /** Intervals and size limits of the name synchronization. */

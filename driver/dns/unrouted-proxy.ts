@@ -16,9 +16,10 @@ import type { Reader } from '../../topology/store/store.ts'
 import { hasCode } from '../../values/error.ts'
 import type { Containers } from '../container/containers.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
+import { dockerResolver, type Sandboxes } from '../sandboxes.ts'
 import type { EngineDns } from './engine-dns.ts'
-import { dockerResolver, type Redirect } from './redirect.ts'
-import { NameServer, type Sandboxes } from './server.ts'
+import type { Redirect } from './redirect.ts'
+import { NameServer } from './server.ts'
 
 /** RT_TABLE_DEFAULT of linux/rtnetlink.h. */
 const lastTable = 253

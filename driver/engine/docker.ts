@@ -226,18 +226,7 @@ export function openDocker(socketPath: string, timeoutMs: number = limits.timeou
   // The event stream can be idle for any length of time, so this client has no timeout.
   const streams = clientOf({ socketPath })
   const services = servicesReader(docker)
-  const query: Query = async (what, request, withinMs = timeoutMs) => {
-    try {
-      return await within(withinMs, 'request timed out', request())
-    } catch (error) {
-      // Without the subject, all requests to an engine that is down have one message, and are one problem.
-      const subject = isOutage(error) ? '' : ` for ${what}`
-      const reason = errorMessage(error).trim()
-      throw new DockerError(`cannot query Docker at ${socketPath}${subject}: ${reason}`, {
-        cause: error,
-      })
-    }
-  }
+  const query = queryOf(socketPath, timeoutMs)
   const list = async (options?: Dockerode.ContainerListOptions) =>
     (await docker.listContainers(options)).map(describeContainer)
   return {
@@ -300,6 +289,21 @@ type Query = <Result>(
   request: () => Promise<Result>,
   withinMs?: number,
 ) => Promise<Result>
+
+function queryOf(socketPath: string, timeoutMs: number): Query {
+  return async (what, request, withinMs = timeoutMs) => {
+    try {
+      return await within(withinMs, 'request timed out', request())
+    } catch (error) {
+      // Without the subject, all requests to an engine that is down have one message, and are one problem.
+      const subject = isOutage(error) ? '' : ` for ${what}`
+      const reason = errorMessage(error).trim()
+      throw new DockerError(`cannot query Docker at ${socketPath}${subject}: ${reason}`, {
+        cause: error,
+      })
+    }
+  }
+}
 
 /** Returns whether a request has failed without a response. */
 function isOutage(error: unknown): boolean {

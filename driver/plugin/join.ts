@@ -28,7 +28,7 @@ import { linkOf, peerOf } from '../model/endpoint/link-names.ts'
 import { hold } from '../model/endpoint/refilter.ts'
 import { gatewaysFor, siblingRoutes } from '../model/network/network.ts'
 import { interfacePrefixOf } from '../model/options/docker-option.ts'
-import { needsDnsProxy } from '../model/policy/dns.ts'
+import { needsDnsProxy, startsWithProxy } from '../model/policy/dns.ts'
 import { checkOwnList } from '../model/policy/effective.ts'
 import { isHeld } from '../model/policy/hold.ts'
 import { readPolicy } from '../model/policy/options.ts'
@@ -54,7 +54,12 @@ export async function joinCall(context: CallContext, body: unknown): Promise<obj
     const network = requireNetwork(store, request.NetworkID)
     if (owner.container !== undefined) await admit(context, owner)
     await engineDns.prepareCheck(network, owner.container)
-    const endpoint = requireEndpoint(store, network.id, id)
+    const endpoint = withOmittedProxy(
+      context,
+      requireEndpoint(store, network.id, id),
+      network,
+      owner,
+    )
     const filters = chooseFilters(context, { ...endpoint, sandbox }, network, owner)
     const others = owner.container ? decideOthers(context, { ...endpoint, sandbox }, owner) : []
     const link = linkOf(store, endpoint)
@@ -77,6 +82,21 @@ async function admit(context: CallContext, owner: Owner): Promise<void> {
     throw new DriverError('NOT_READY', error.message, { cause: error })
   }
   await context.checkTask(owner)
+}
+
+/** Docker omits the DNS servers from CreateEndpoint if another driver has already published the container's ports. */
+function withOmittedProxy(
+  { engineDns }: CallContext,
+  endpoint: Endpoint,
+  network: Network,
+  owner: Owner | Unknown,
+): Endpoint {
+  if (endpoint.usesDnsProxy || network.internal || owner.container === undefined) return endpoint
+  if (owner.exposure.interfaces.every(({ driver }) => driver === 'midonet')) return endpoint
+  const servers = engineDns.serversOf(owner.container)
+  if (!startsWithProxy(servers, endpoint.address6 !== undefined)) return endpoint
+  engineDns.given.emit({ endpoint: endpoint.id, servers })
+  return { ...endpoint, usesDnsProxy: true }
 }
 
 /** Returns the container's other endpoints that get a list from the joining one. @throws DriverError */
@@ -165,6 +185,7 @@ async function attach(context: CallContext, joining: Joining, filters: JoinFilte
     if (!isBound) createPair(links, link, endpoint.mac, network)
     const { revision } = await store.transact((draft) => {
       const current = () => requireEndpoint(draft, network.id, endpoint.id)
+      if (endpoint.usesDnsProxy) draft.put('endpoint', { ...current(), usesDnsProxy: true })
       if (filters === 'hold') hold(draft, endpoint.id)
       else if (filters !== 'unchanged') applyDecision(draft, context, current(), filters)
       for (const { id, decision } of others) {

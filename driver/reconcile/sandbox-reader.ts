@@ -4,7 +4,7 @@ import type { Link } from '../../datapath/link.ts'
 import { RouteLinks } from '../../datapath/linux/rtnetlink.ts'
 import { addressOf } from '../../topology/cidr.ts'
 import { hasCode } from '../../values/error.ts'
-import type { Sandboxes } from '../dns/server.ts'
+import type { Sandboxes } from '../sandboxes.ts'
 import type { ReadSandbox } from './finding.ts'
 
 /** Links that are listed once. A container has few, and nearly all of them have addresses. */

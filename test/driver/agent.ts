@@ -193,7 +193,12 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     examiner: { noteOptions() {} },
     checkTask: async () => {},
     records: { fixedMacs: new Set(), ofEndpoint: () => undefined },
-    engineDns: { given: new Emitter(), prepareCheck: async () => {}, checkInternal() {} },
+    engineDns: {
+      given: new Emitter(),
+      serversOf: ({ config }) => config?.dnsServers ?? [],
+      prepareCheck: async () => {},
+      checkInternal() {},
+    },
     nameSync: { prepareNames() {} },
     report: () => {},
     warn: () => {},

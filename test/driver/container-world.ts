@@ -45,6 +45,7 @@ export interface Settings {
   readonly networks?: Readonly<Record<string, Short>>
   readonly aliases?: readonly string[]
   readonly lacksProxy?: boolean
+  readonly publishes?: boolean
   readonly createdMs?: number
   /** The names of the containers whose volumes it has. */
   readonly volumesFrom?: readonly string[]
@@ -164,7 +165,10 @@ export class ContainerWorld {
     const { identifier, examiner, records } = containers
     const sources = { store: state.store, client: this.fake.client, examiner }
     const context: MemoryContext = {
-      ...{ ...state, identifier, examiner, records },
+      ...state,
+      identifier,
+      examiner,
+      records,
       checkTask: (task) => checkTask(sources, task),
     }
     this.#agent = { scope, containers, context }
@@ -258,7 +262,11 @@ export class ContainerWorld {
       this.links.sandboxes.set(sandboxOf(created), links.set(id, true))
     } else {
       const subnet = [...this.#networks.keys()].indexOf(networkName) + 1
-      const servers = created.lacksProxy ? [] : ['169.254.0.53']
+      // Docker omits the servers after a bridge has published the container's ports.
+      const isOmitted = [...created.endpoints.values()].some(
+        (one) => !this.store.get('endpoint', one),
+      )
+      const servers = created.lacksProxy || (isOmitted && created.publishes) ? [] : ['169.254.0.53']
       const options = {
         ...named(created.networks[networkName]),
         'com.docker.network.endpoint.dnsservers': servers,

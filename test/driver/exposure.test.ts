@@ -152,6 +152,20 @@ test('an agent closes what has started while it was down, and blocks the lookups
   )
 })
 
+test('the DNS proxy of a container counts although a bridge has published its ports first', async (t) => {
+  const world = await ContainerWorld.start(t, settings)
+  const container = {
+    labels: { ...none, unfiltered: 'lan' },
+    networks: on('lan', 'red'),
+    publishes: true,
+  }
+  await world.run('app', container)
+  t.like(world.endpointOf('app'), { usesDnsProxy: true, policy: { egress: [] } })
+  await t.throwsAsync(world.run('bare', { ...container, lacksProxy: true }), {
+    message: /add "dns: /,
+  })
+})
+
 test('a container is refused at boot, while Docker lists no networks', async (t) => {
   const world = await ContainerWorld.start(t, settings)
   await world.run('app', { labels: none })

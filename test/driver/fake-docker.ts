@@ -68,8 +68,12 @@ export class FakeDocker {
     summaries: () =>
       this.#respond('summaries', () => [
         ...this.networks.map(({ id, name, driver, labels = {} }) => ({
-          ...{ id, name, driver, labels },
-          ...{ isIngress: false, options: {} },
+          id,
+          name,
+          driver,
+          labels,
+          isIngress: false,
+          options: {},
         })),
         ...this.foreign,
       ]),

@@ -1,7 +1,8 @@
 /**
  * The MidoNet endpoints for which Docker has omitted the DNS servers. It does so if another network of the container
  * has already published its ports. If that network has another driver, no endpoint shows that the container uses the
- * proxy, although its default route may now lead through MidoNet, where the forwarder is unreachable.
+ * proxy, although its default route may now lead through MidoNet, where the forwarder is unreachable. Join corrects
+ * that itself, unless it cannot read the container's files or the settings of dockerd.
  */
 import type { Core } from '../../../core/core.ts'
 import type { Scope } from '../../../runtime/scope.ts'
