@@ -16,6 +16,8 @@ import { CommandError } from './error.ts'
 import { readArgument } from './input.ts'
 
 const unitsMs: Readonly<Record<string, number>> = { s: 1e3, m: 6e4, h: 36e5, d: 864e5 }
+/** A token admits any number of voters, and often stays in the history of a shell. */
+const defaultTtl = '1h'
 const addressHelp = 'Use this address of the host, or its address in this subnet'
 
 const advertiseHelp =
@@ -48,7 +50,7 @@ export function addClusterCommands(program: Command): void {
     .option('--no-encrypt', 'Do not encrypt the traffic between hosts')
     .action(async ({ address, advertise, encrypt }: Options & { encrypt: boolean }) => {
       await change({ operation: 'init', address, advertise, encrypts: encrypt })
-      await printToken({ ttl: '24h' })
+      await printToken({ ttl: defaultTtl })
     })
   cluster
     .command('join')
@@ -122,7 +124,7 @@ function addTokenCommands(cluster: Command): void {
   token
     .command('create', { isDefault: true })
     .description('Print a command that joins this cluster (the default)')
-    .option('--ttl <duration>', 'Let the token expire after this time, at most 365d', '24h')
+    .option('--ttl <duration>', 'Let the token expire after this time, at most 365d', defaultTtl)
     .option('--uses <count>', 'Admit at most this many hosts')
     .option('--no-vote', "Admit hosts that never vote, and never get the authority's key")
     .option('-q, --quiet', 'Print only the token')
