@@ -16,6 +16,7 @@ import { listenOnSocket } from '../api/socket.ts'
 import { listenOnTls } from '../api/tls.ts'
 import { restoreRunningHost } from '../backup/backup.ts'
 import { Cluster } from '../cluster/cluster.ts'
+import { chooseEncryption } from '../cluster/encryption/default.ts'
 import type { Core } from '../core/core.ts'
 import { announceBalancing } from '../core/host/balancing.ts'
 import { capacityOf, usableMemory } from '../core/host/capacity.ts'
@@ -131,11 +132,14 @@ async function startSecondPhase(
   const deletionGuard = new DeletionGuard()
   scope.addProblems('the deletion guard', () => deletionGuard.problems)
   const cluster = new Cluster(scope, { settings: given, timers, links, client, hostId, restart })
-  const settings = await cluster.start(deletionGuard)
-  const store = await cluster.openStore(settings, deletionGuard)
-  await rejectOlderAgents(scope, { store, hostId, isManaged: cluster.member !== undefined })
+  const configured = await cluster.start(deletionGuard)
+  const store = await cluster.openStore(configured, deletionGuard)
+  const host = { store, hostId, isManaged: cluster.member !== undefined }
+  await rejectOlderAgents(scope, host)
   await migrateStateDirectory(given.stateDir, (ids) => holdEndpoints(store, ids))
-  const underlay = settings.encrypt === 'on' ? undefined : settings.underlay
+  const { encrypt, isEncryptedOnly } = chooseEncryption(scope, { ...host, settings: configured })
+  const settings = { ...configured, encrypt }
+  const underlay = isEncryptedOnly ? undefined : settings.underlay
   await followHost(scope, { store, hostId, links, underlay, nat: cluster.member?.membership })
   const liveness = new Liveness(scope, store, hostId, platform.probeKernel)
   const shared = { settings, timers, hostId, store, liveness, links, deletionGuard }
@@ -148,7 +152,7 @@ async function startSecondPhase(
     checkMs: timers.gatewayCheck,
     ...platform.firewall,
   })
-  const forwarding = superviseWorker(scope, dependencies, store, hostId)
+  const forwarding = superviseWorker(scope, dependencies, { store, hostId, isEncryptedOnly })
   announceBalancing(scope, store, hostId, () => forwarding.balances)
   const features = new FeatureList<StatusSections>(scope)
   const settled = async (revision: Revision) => {
@@ -192,8 +196,7 @@ async function startSecondPhase(
 function superviseWorker(
   scope: Scope,
   { settings, timers, platform }: AgentDependencies,
-  store: Store,
-  hostId: string,
+  { store, hostId, isEncryptedOnly }: { store: Store; hostId: string; isEncryptedOnly: boolean },
 ): WorkerSupervisor {
   const { connectionLimit, datapath, stateDir } = settings
   const capacity = capacityOf()
@@ -220,7 +223,7 @@ function superviseWorker(
       timers,
       stateDir,
       stateFile: stateFileOf(settings),
-      isEncryptedOnly: settings.encrypt === 'on',
+      isEncryptedOnly,
     },
   })
 }

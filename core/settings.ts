@@ -123,12 +123,12 @@ const schema = z.strictObject({
     .refine(isUnderlay, 'must be an address or a subnet such as 192.0.2.0/24')
     .optional()
     .describe(
-      'Subnet between the hosts, or the address of this host on it. Joins the tunnel zone `default`.',
+      'Subnet between the hosts, or the address of this host on it. Enables the tunnels to other hosts.',
     ),
   encrypt: choice(['off', 'migrate', 'on'])
     .optional()
     .describe(
-      'WireGuard between hosts: `on`, `migrate` or `off`. If empty, on only with `midonet cluster`.',
+      'WireGuard between hosts: `on`, `migrate` or `off`. If empty, a new cluster encrypts.',
     ),
   endpoint: z
     .string()

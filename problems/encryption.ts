@@ -13,6 +13,12 @@ export const encryptionProblems = {
   'encryption-unsupported': ({ mode }: { mode: 'migrate' | 'on' }) =>
     `the kernel has no WireGuard, so this host ${mode === 'on' ? 'reaches no other host' : 'does not encrypt'}; ` +
     'install the wireguard module, or set MIDONET_ENCRYPT=off on all hosts',
+  'encryption-not-chosen': ({ keepsTunnels }: { keepsTunnels: boolean }) =>
+    (keepsTunnels
+      ? 'the tunnels of this host are neither encrypted nor authenticated'
+      : 'other hosts do not encrypt their tunnels, so this host does not reach them') +
+    ', and MIDONET_ENCRYPT is not set; set MIDONET_ENCRYPT=migrate on all hosts and then MIDONET_ENCRYPT=on, or ' +
+    'on a trusted network MIDONET_ENCRYPT=off, and restart the agents',
   'encryption-failed': ({ reason }: Failure) => `encryption cannot be set up: ${reason}`,
   'encryption-no-handshake': (p: Peer & { endpoint: string }) =>
     `host ${p.host}: no WireGuard handshake with ${p.endpoint}; allow that UDP port between the hosts. If both ` +
@@ -29,5 +35,5 @@ export const encryptionProblems = {
     `it; ${encryptAll} set MIDONET_ENCRYPT=on here`,
   'encryption-zone-unused': ({ zone }: { zone: string }) =>
     `tunnel zone ${zone}: it is not encrypted, so this host does not use it; remove the host from the zone, or ` +
-    'set MIDONET_ENCRYPT=migrate',
+    'set MIDONET_ENCRYPT=migrate or MIDONET_ENCRYPT=off',
 } satisfies Catalog

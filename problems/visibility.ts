@@ -34,6 +34,9 @@ const visibilities: { readonly [Code in ProblemCode]?: Visibility } = {
   'host-unreachable': { suppressedBy: ['cluster-no-quorum'] },
   'cluster-tunnel-down': { suppressedBy: ['cluster-no-quorum', 'store-unreachable'] },
   'tunnel-interface-failed': { suppressedBy: ['tunnel-port-of-swarm'] },
+  // Its remedy would cut one host off from the others that do not encrypt.
+  'encryption-required': { suppressedBy: ['encryption-not-chosen'] },
+  'encryption-peer-without-key': { suppressedBy: ['encryption-not-chosen'] },
   'cluster-own-etcd-down': { suppressedBy: ['cluster-etcd-failed'] },
   'cluster-no-tunnel': {
     suppressedBy: [

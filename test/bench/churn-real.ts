@@ -59,6 +59,7 @@ async function measureReal(): Promise<ChurnFigures> {
     makeHosts({ count: hosts })
     const settings = {
       MIDONET_STORE: `etcd://${storeAddress}:${Object(proxy.address()).port}`,
+      MIDONET_ENCRYPT: 'off',
       MIDONET_UNDERLAY: '192.168.77.0/24',
       MIDONET_DOCKER_SOCKET: '/nonexistent/docker.sock',
     }

@@ -79,7 +79,7 @@ async function measure(ports: number, goalMb: number): Promise<readonly Row[]> {
   const etcd = await startStore()
   makeHosts({ count: 1 })
   const stage = new Stage(namespace(hostName(0)), 'ebpf', {
-    MIDONET_STORE: etcd.url,
+    ...etcd.settings,
     MIDONET_DOCKER_SOCKET: '/nonexistent/docker.sock',
   })
   try {

@@ -63,7 +63,11 @@ export class SwarmMachines {
     makeUnderlay()
     const engines = await Engine.all(Array.from({ length: count }, () => Engine.startBare()))
     const machines = new SwarmMachines(engines, mkdtempSync(join(tmpdir(), 'midonet-swarm-')))
-    const shared = [`MIDONET_STORE=etcd://${center}:2379`, 'MIDONET_UNDERLAY=10.200.0.0/24']
+    const shared = [
+      `MIDONET_STORE=etcd://${center}:2379`,
+      'MIDONET_UNDERLAY=10.200.0.0/24',
+      'MIDONET_ENCRYPT=off',
+    ]
     const settings = store === 'etcd' ? shared : []
     if (store === 'none') machines.store.kill()
     try {

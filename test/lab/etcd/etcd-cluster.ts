@@ -67,9 +67,9 @@ export class EtcdCluster {
     return cluster
   }
 
-  /** The agent settings for this cluster. */
+  /** The agent settings for this cluster. Only the kernels of the guests are sure to have WireGuard. */
   get settings(): Readonly<Record<string, string>> {
-    return { MIDONET_STORE: this.url, ...this.#secrets?.settings }
+    return { MIDONET_STORE: this.url, MIDONET_ENCRYPT: 'off', ...this.#secrets?.settings }
   }
 
   get size(): number {

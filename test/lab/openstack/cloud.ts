@@ -82,7 +82,7 @@ ip -n hs-wan address add 203.0.113.1/24 dev eth0`)
   /** Returns the settings of a host's agent. */
   settingsOf(index: number): Readonly<Record<string, string>> {
     return {
-      MIDONET_STORE: this.etcd.url,
+      ...this.etcd.settings,
       MIDONET_UNDERLAY: '192.168.77.0/24',
       MIDONET_API_LISTEN: `${underlayOf(index)}:8443`,
       MIDONET_API_CERTIFICATE: '/run/api/api.crt',

@@ -23,7 +23,7 @@ let emptyAtMs: number
 
 test.before(async () => {
   etcd = await startStore()
-  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
+  const settings = { ...etcd.settings, MIDONET_UNDERLAY: '192.168.77.0/24' }
   engine = await Engine.start([], settings, ({ pid }) => joinUnderlay(String(pid), 0))
   emptyAtMs = performance.now()
   peer = await Engine.open()

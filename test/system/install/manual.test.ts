@@ -168,8 +168,13 @@ test.serial('backup and restore of a single host whose containers run', async (t
 })
 
 test.serial("an operator's own etcd, then its backup and restore", async (t) => {
+  // This machine's kernel may lack WireGuard.
+  const inTheClear = ({ commands, output }: Example): Example => ({
+    commands: commands.replace('"underlay"', '"encrypt": "off", "underlay"'),
+    output: output?.replaceAll('0-encrypted 198.19', 'default 192.168.50'),
+  })
   await follow(t, [
-    ...examplesOf('docs/how-to/own-etcd.md', 'Try it with one member'),
+    ...examplesOf('docs/how-to/own-etcd.md', 'Try it with one member').map(inTheClear),
     cli('router create name saved'),
     ...examplesOf(backupGuide, 'Back up etcd'),
     cli('router saved delete'),
