@@ -83,8 +83,12 @@ async function bundle(name: string, entry: string): Promise<readonly string[]> {
     platform: 'node',
     resolve: {
       extensionAlias: { '.js': ['.js', '.ts'] },
-      // Its main file is UMD, whose imports no bundler can follow.
-      alias: { 'jsonc-parser': 'jsonc-parser/lib/esm/main.js' },
+      alias: {
+        // Its main file is UMD, whose imports no bundler can follow.
+        'jsonc-parser': 'jsonc-parser/lib/esm/main.js',
+        // This build contains its WebAssembly, which the main file reads from the package's folder.
+        'sql.js': 'sql.js/dist/sql-wasm-inline.js',
+      },
     },
     external: Object.keys(about().dependencies),
     plugins: [adapt],

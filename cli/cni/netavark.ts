@@ -14,6 +14,8 @@ import { errorMessage } from '../../values/error.ts'
 import { callAgent, openNetns } from './agent.ts'
 import { CniCommandError, codes } from './error.ts'
 import { type Environment, parseInput, readInput } from './input.ts'
+import { readContainer } from './podman/container.ts'
+import { findPodman } from './podman/process.ts'
 import { isRecord, newest, readResult } from './result.ts'
 
 type Values = Readonly<Record<string, unknown>>
@@ -44,6 +46,10 @@ const oldNetavark =
   "midonet: netavark before 1.14 does not pass a container's own options, so only the lists and groups of its " +
   'network apply; upgrade netavark'
 
+const oldDatabase =
+  'midonet: Podman has no SQLite database, so the labels of the container do not apply, and its other networks are ' +
+  'not checked; use --network NETWORK:OPTION=VALUE, or move Podman from Bolt to SQLite'
+
 /** Runs one command. */
 export async function runNetavark(
   [command, netns = '']: readonly string[],
@@ -57,12 +63,7 @@ export async function runNetavark(
       throw invalid('the command must be info, create, setup or teardown')
     const given = parseInput(await readInput(input))
     if (command === 'create') return { status: 0, reply: await create(given, env) }
-    if (command === 'setup') {
-      // Later versions always send the key.
-      const isOld = !('options' in recordOf(given.network_options))
-      const reply = await setup(given, netns, env)
-      return { status: 0, reply, ...(isOld && { warning: oldNetavark }) }
-    }
+    if (command === 'setup') return await setup(given, netns, env)
     await send({ command: 'DEL', ...attachmentOf(given), config: {}, holdsPorts: true }, env)
     return { status: 0, reply: undefined }
   } catch (error) {
@@ -102,14 +103,37 @@ function withGateway(range: Values): Values {
   return { ...range, gateway: formatIp(networkOf(ipv4) + 1) }
 }
 
-async function setup(given: Values, netns: string, env: Environment): Promise<object> {
+async function setup(given: Values, netns: string, env: Environment): Promise<NetavarkOutcome> {
+  const network = recordOf(given.network)
   const own = recordOf(given.network_options)
-  const options = readOptions(own.options, ownOptionNames)
-  if (requiresPolicy(recordOf(given.network)) && !('ingress' in options || 'egress' in options))
+  const id = String(given.container_id)
+  // The steps of a build have other ids, and are in no database.
+  const isStored = /^[0-9a-f]{64}$/.test(id)
+  const caller = isStored ? findPodman() : undefined
+  const container = caller && (await readContainer(caller, id, network, env))
+  const stored = container?.networks.find(({ name }) => name === network.name)
+  const options = readOptions(stored?.options ?? own.options, ownOptionNames)
+  if (container !== undefined) {
+    const podman = { ...container, name: given.container_name }
+    return { status: 0, reply: await attach(given, { netns, options, podman }, env) }
+  }
+  if (requiresPolicy(network) && !('ingress' in options || 'egress' in options))
     throw invalid(
-      `the network has ${requirePolicyKey}=true, but the container has no list of its own; Podman passes no labels, ` +
-        `so use --network NETWORK:${policyOptionNames.egress}=LIST, which needs netavark 1.14`,
+      `the network has ${requirePolicyKey}=true, but the container has no list of its own, and its labels are ` +
+        `unknown; use --network NETWORK:${policyOptionNames.egress}=LIST, which needs netavark 1.14`,
     )
+  const reply = await attach(given, { netns, options }, env)
+  // Later versions of netavark always send the key.
+  const warnings = [...(isStored ? [oldDatabase] : []), ...('options' in own ? [] : [oldNetavark])]
+  return { status: 0, reply, ...(warnings.length > 0 && { warning: warnings.join('\n') }) }
+}
+
+async function attach(
+  given: Values,
+  { netns, options, podman }: { netns: string; options: Values; podman?: object },
+  env: Environment,
+): Promise<object> {
+  const own = recordOf(given.network_options)
   const config = {
     ...configOf(recordOf(given.network)),
     ...options,
@@ -122,6 +146,7 @@ async function setup(given: Values, netns: string, env: Environment): Promise<ob
     config,
     ...(hasDns ? { names } : { peerNames: names }),
     netns: openNetns(netns),
+    podman,
     holdsPorts: true,
   }
   const result = readResult((await send({ command: 'ADD', ...request }, env)).result)
@@ -136,7 +161,7 @@ async function setup(given: Values, netns: string, env: Environment): Promise<ob
   }
 }
 
-/** The agent receives a container's lists merged with the defaults, so this plugin checks that it has its own. */
+/** Without the database, the agent receives a container's lists only merged with the defaults of its network. */
 function requiresPolicy(network: Values): boolean {
   const { requirePolicy = 'false' } = readOptions(network.options, allOptionNames)
   const value = readBoolean(String(requirePolicy))

@@ -21,6 +21,7 @@ import { limits } from '../model/options/options.ts'
 import type { HostAddresses } from '../model/policy/host-peers.ts'
 import { putNames } from '../model/policy/peers.ts'
 import { CniError } from './error.ts'
+import { podmanFilters } from './podman.ts'
 import { usesDnsProxy } from './policy.ts'
 import type { CniConfig, CniRequest, RequestedSettings } from './request.ts'
 
@@ -65,8 +66,11 @@ export function createAttachment(draft: Draft, plan: AttachmentPlan): Endpoint {
   const taken = allocateAddresses(draft, network, plan)
   const id = attachmentId(plan.host, plan.request.network, plan.container, plan.ifname)
   const address = taken.ips.find((ip) => !ip.includes(':'))
-  const { policy, securityGroups } = plan.requested
-  const sources = { policy, securityGroups, defaultEgress: plan.defaultEgress }
+  const { defaultEgress, request } = plan
+  const { policy, securityGroups } = request.podman
+    ? podmanFilters(draft, request.podman, { name: request.network, network, defaultEgress })
+    : plan.requested
+  const sources = { policy, securityGroups, defaultEgress }
   const endpoint = createEndpoint(draft, {
     ...sources,
     id,

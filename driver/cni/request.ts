@@ -41,6 +41,17 @@ const attachment = fromGo(z.object({ containerID: container, ifname: interfaceSc
 const namesMax = 32
 const names = z.array(hostNameSchema).min(1).max(namesMax, `must be at most ${namesMax} names`)
 
+const options = z.record(z.string(), z.string())
+const podmanSchema = z.object({
+  name: text,
+  labels: options,
+  /** Absent if the image could not be found, so that each label may be the image's. */
+  imageLabels: options.optional(),
+  networks: z
+    .array(z.object({ name: text, isMidonet: z.boolean(), options, defaults: options }))
+    .max(256),
+})
+
 const requestSchema = z.object({
   command: z.enum(['ADD', 'DEL', 'CHECK', 'GC', 'STATUS']),
   network: z.string().regex(/^[0-9A-Za-z][0-9A-Za-z_.-]{0,254}$/, 'must be a network name'),
@@ -64,6 +75,8 @@ const requestSchema = z.object({
   names: names.optional(),
   /** The names of a container on a network without name resolution. Policies can use the valid ones. */
   peerNames: z.array(z.unknown()).max(4096).optional(),
+  /** The container in Podman's database. Its lists and groups replace those of `config`. */
+  podman: podmanSchema.optional(),
   /** STATUS validates a new network, whose security groups must exist and whose policy must be enforceable. */
   checksGroups: z.boolean().optional(),
   /** The result of a third-party IPAM plugin. */
@@ -85,6 +98,8 @@ const requestSchema = z.object({
 
 /** A request from `midonet-cni`. */
 export type CniRequest = z.infer<typeof requestSchema>
+/** The labels and all networks of a Podman container. */
+export type PodmanContainer = z.infer<typeof podmanSchema>
 /** A route in the format of the CNI specification. */
 export type CniRoute = z.infer<typeof routeSchema>
 

@@ -39,6 +39,12 @@ test('the forwarding worker and the commands load no schema', (t) => {
     t.false(sourcesOf(name).includes('node_modules/zod/'), name)
 })
 
+test('the plugin of Podman loads SQLite only to read a container', (t) => {
+  t.true(sourcesOf('netavark-database.js').includes('node_modules/sql.js/'))
+  for (const name of ['netavark.js', 'cni.js', 'main-run.js'])
+    t.false(sourcesOf(name).includes('node_modules/sql.js/'), name)
+})
+
 test('a stack trace of the bundle names the lines of the source', async (t) => {
   const script = `
     const { stackOf } = await import('${new URL('../../files/stack.js', import.meta.url)}')

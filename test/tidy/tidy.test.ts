@@ -87,6 +87,7 @@ const packages: Record<string, readonly string[]> = {
   shlex: ['cli/midonet/', 'diagnostics/'],
   'lru-cache': ['driver/', 'neutron/', 'vtep/', 'cluster/', 'policy/', 'traffic/', 'diagnostics/'],
   commander: ['cli/midonet/'],
+  'sql.js': ['cli/cni/podman/database.ts'],
 }
 
 interface Source {

@@ -17,6 +17,7 @@ wrap() { printf '#!/bin/sh\nexec %s "$@"\n' "$2" >/run/bin/$1; chmod 755 /run/bi
 libraries=$(echo $1/usr/lib/*-linux-gnu)
 load="$(echo $libraries/ld-linux*) --library-path $libraries"
 wrap podman "$load $1/usr/bin/podman --root=/run/podman --runroot=/run/podman-run --storage-driver=vfs"
+wrap podman-remote "$load $1/usr/bin/podman --url unix:///run/api.sock"
 wrap netavark "$load $1/usr/lib/podman/netavark"
 wrap aardvark-dns "$load $1/usr/lib/podman/aardvark-dns"
 echo "<html>" >/run/image/index.html
@@ -24,6 +25,8 @@ cp "$2" /run/node
 wrap midonet "/run/node $3/bundle/cli.js"
 wrap midonet-netavark "/run/node $3/bundle/netavark.js"
 mount --bind /run/local /usr/local
+mount -t tmpfs none /etc/containers
+echo '{"default":[{"type":"insecureAcceptAnything"}]}' >/etc/containers/policy.json
 # Podman 6 requires cgroup v2.
 [ ${version} = 5 ] || [ -e /sys/fs/cgroup/cgroup.controllers ] || mount -t cgroup2 none /sys/fs/cgroup
 printf '%s\n' '[containers]' 'default_ulimits=[]' 'pids_limit=0' '[network]' 'network_backend="netavark"' \
@@ -252,14 +255,123 @@ if (version !== '5')
     t.regex(stderr, /only one address in 10.3.0.0.24/)
   })
 
-test.serial('a network that requires a policy refuses a container with only labels', async (t) => {
+/** Sends one ping as the first packet of a container. Returns `open`, `closed`, or the error of the start. */
+async function firstPing(flags: string, address = outsideAddress, root = busybox()) {
+  const ping = `/bin/busybox ping -c 1 -W 2 ${address} >/dev/null && echo open || echo closed`
+  const { stdout, stderr } = await run(`podman run --rm ${flags} ${root} sh -c '${ping}'`)
+  return stdout.trim() || stderr
+}
+
+/** Loads an image without layers, because Podman cannot unpack one with the libraries of another release. */
+async function imageWith(name: string, Labels: object): Promise<string> {
+  const config = { os: 'linux', config: { Labels }, rootfs: { type: 'layers', diff_ids: [] } }
+  const manifest = [{ Config: 'config.json', RepoTags: [`localhost/${name}:1`], Layers: [] }]
+  await sh(`cd $(mktemp -d -p /run)
+echo '${JSON.stringify(config)}' >config.json
+echo '${JSON.stringify(manifest)}' >manifest.json
+tar -c *.json -f image.tar; podman load -i image.tar`)
+  return busybox().replace('--rootfs /run/image', `-v /run/image/bin:/bin localhost/${name}:1`)
+}
+
+const noEgress = '--label org.midonet.egress=none'
+
+test.serial('labels apply from the first packet, and a nearly right one is refused', async (t) => {
+  await guide()
+  t.is(await firstPing('--network shop --label a=b'), 'open')
+  t.is(await firstPing(`--network shop ${noEgress}`), 'closed')
+  t.is(await firstPing(`--network shop:org.midonet.egress=any ${noEgress}`), 'open')
+  t.is(await firstPing(`--network shop ${noEgress} --label org.midonet.observe=true`), 'open')
+  t.regex(
+    await firstPing('--network shop --label midonet.egress=none'),
+    /did you mean org.midonet.egress/,
+  )
+  t.regex(
+    await firstPing('--network shop --label org.midonet.egress=http://a.example'),
+    /write a.example:80/,
+  )
+  await start(
+    'grouped',
+    '--network shop -p 8090-8091:80-81 --label org.midonet.security-groups=web',
+  )
+  t.teardown(() => sh('podman rm -f -t 0 grouped'))
+  for (const step of ['true', 'podman restart -t 0 grouped']) {
+    await sh(step)
+    await eventually(t, async () => (await fetch(hostAddress, 8090)).stdout, /html/i)
+    t.is((await fetch(hostAddress, 8091)).code, 124, step)
+  }
+})
+
+test.serial("labels apply to a container from Podman's API, which Compose uses", async (t) => {
+  await guide()
+  const serving = run(
+    'echo $$ >/run/api.pid; exec podman system service -t 120 unix:///run/api.sock',
+  )
+  t.teardown(() => sh('kill $(cat /run/api.pid)').then(() => serving))
+  await eventually(t, async () => (await run('test -S /run/api.sock')).code, 0)
+  await sh(`podman-remote run -d --name served --network shop ${noEgress} ${server()}`)
+  const ping = await run(`podman exec served /bin/busybox ping -c 1 -W 2 ${outsideAddress}`)
+  await sh('podman rm -f -t 0 served')
+  t.regex(ping.stdout, /100% packet loss/)
+})
+
+test.serial('containers that start at the same time all get their labels', async (t) => {
+  await guide()
+  const starts = Array.from({ length: 6 }, () => firstPing(`--network shop ${noEgress}`))
+  t.deepEqual(await Promise.all(starts), Array(6).fill('closed'))
+})
+
+test.serial("a list refuses another driver's network, and covers MidoNet's others", async (t) => {
+  await guide()
+  await sh(`podman network create --subnet 10.12.0.0/24 lan
+podman network create -d midonet --subnet 10.13.0.0/24 spare`)
+  t.teardown(() => sh('podman network rm -f -t 0 lan spare'))
+  const listed = '--network shop:org.midonet.egress=none'
+  for (const flags of [`--network lan --network shop ${noEgress}`, `${listed} --network lan`])
+    t.regex(await firstPing(flags), /cannot apply on lan.*--label org.midonet.unfiltered=lan/)
+  t.regex(await firstPing(`${listed} --network podman`), /cannot apply on podman/)
+  t.is(
+    await firstPing(`${listed} --network lan --label org.midonet.unfiltered=lan`, '10.12.0.1'),
+    'open',
+  )
+  await start('peer', '--network spare:ip=10.13.0.9')
+  t.is(await firstPing('--network shop --network spare', '10.13.0.9'), 'open')
+  t.is(await firstPing(`${listed} --network spare`, '10.13.0.9'), 'closed')
+  t.is(await firstPing(`${listed} --network spare:org.midonet.egress=any`, '10.13.0.9'), 'open')
+  await start('later', `--network shop ${noEgress}`)
+  await sh('podman network connect spare later')
+  t.like(await run('podman exec later /bin/busybox ping -c 1 -W 2 10.13.0.9'), { code: 1 })
+})
+
+test.serial("an image's labels only restrict", async (t) => {
+  await guide()
+  await sh('podman network create -d midonet --subnet 10.14.0.0/24 -o org.midonet.egress=none cell')
+  t.teardown(() => sh('podman network rm -f -t 0 cell'))
+  const ping = (flags: string, image: string) => firstPing(flags, outsideAddress, image)
+  t.is(
+    await ping('--network shop', await imageWith('shy', { 'org.midonet.egress': 'none' })),
+    'closed',
+  )
+  const wide = await imageWith('wide', { 'org.midonet.egress': 'any' })
+  t.regex(await ping('--network cell', wide), /comes from the image/)
+  const sly = await imageWith('sly', {
+    'org.midonet.observe': 'true',
+    'org.midonet.unfiltered': 'podman',
+  })
+  t.is(await ping('--network cell', sly), 'closed')
+  t.regex(await ping('--network cell --network podman', sly), /cannot apply on podman/)
+  t.is(await ping('--network cell --label org.midonet.egress=any', sly), 'open')
+  const grouped = await imageWith('grouped', { 'org.midonet.security-groups': 'web' })
+  t.regex(await ping('--network shop', grouped), /org.midonet.security-groups.*image/)
+})
+
+test.serial('a network that requires a policy refuses a container without a list', async (t) => {
   await guide()
   const options = '-o org.midonet.require-policy=true -o org.midonet.ingress=none'
   t.like(await create(`--subnet 10.11.0.0/24 ${options} strict`), { code: 0 })
   t.teardown(() => sh('podman network rm -f -t 0 strict'))
   const runOn = (flags: string) => run(`podman run --rm --network ${flags} ${busybox()} true`)
-  const { stderr } = await runOn('strict --label org.midonet.egress=none')
-  t.regex(stderr, /no list of its own; Podman passes no labels/)
+  t.regex((await runOn('strict')).stderr, /no list of its own/)
+  t.like(await runOn(`strict ${noEgress}`), { code: 0 })
   t.like(await runOn('strict:org.midonet.egress=none'), { code: 0 })
 })
 
