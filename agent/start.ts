@@ -132,15 +132,11 @@ async function startSecondPhase(
   const deletionGuard = new DeletionGuard()
   scope.addProblems('the deletion guard', () => deletionGuard.problems)
   const cluster = new Cluster(scope, { settings: given, timers, links, client, hostId, restart })
-  const configured = await cluster.start(deletionGuard)
-  const store = await cluster.openStore(configured, deletionGuard)
-  const host = { store, hostId, isManaged: cluster.member !== undefined }
-  await rejectOlderAgents(scope, host)
-  await migrateStateDirectory(given.stateDir, (ids) => holdEndpoints(store, ids))
-  const { encrypt, isEncryptedOnly } = chooseEncryption(scope, { ...host, settings: configured })
-  const settings = { ...configured, encrypt }
-  const underlay = isEncryptedOnly ? undefined : settings.underlay
-  await followHost(scope, { store, hostId, links, underlay, nat: cluster.member?.membership })
+  const { settings, store, isEncryptedOnly } = await registerHost(scope, cluster, {
+    hostId,
+    links,
+    deletionGuard,
+  })
   const liveness = new Liveness(scope, store, hostId, platform.probeKernel)
   const shared = { settings, timers, hostId, store, liveness, links, deletionGuard }
   const gateway = startGateway(scope, {
@@ -191,6 +187,24 @@ async function startSecondPhase(
     driver: { context, names, starting: forwarding.started(), timed },
     api: createApi({ store, names, settled, drainBefore: features.drainBefore, routes }),
   }
+}
+
+/** Opens the store, and enters this host into it. Returns the settings with which the agent runs. */
+async function registerHost(
+  scope: Scope,
+  cluster: Cluster,
+  { hostId, links, deletionGuard }: Pick<Core, 'hostId' | 'links' | 'deletionGuard'>,
+) {
+  const configured = await cluster.start(deletionGuard)
+  const store = await cluster.openStore(configured, deletionGuard)
+  const host = { store, hostId, isManaged: cluster.member !== undefined }
+  await rejectOlderAgents(scope, host)
+  await migrateStateDirectory(configured.stateDir, (ids) => holdEndpoints(store, ids))
+  const { encrypt, isEncryptedOnly } = chooseEncryption(scope, { ...host, settings: configured })
+  const settings = { ...configured, encrypt }
+  const underlay = isEncryptedOnly ? undefined : settings.underlay
+  await followHost(scope, { store, hostId, links, underlay, nat: cluster.member?.membership })
+  return { settings, store, isEncryptedOnly }
 }
 
 function superviseWorker(

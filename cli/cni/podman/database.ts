@@ -1,5 +1,5 @@
 /**
- * A container's row in Podman's SQLite database. `podman inspect` would wait for the lock that the calling Podman holds.
+ * A container's row in Podman's SQLite database. `podman inspect` would wait for a lock of the calling Podman.
  * SQLite runs on a copy in memory, so the plugin takes no lock, and cannot change or block the database.
  */
 import { readFileSync, statSync } from 'node:fs'

@@ -12,7 +12,7 @@ type Values = Readonly<Record<string, unknown>>
 const flag = '--network-config-dir'
 const setting = /^\s*(?:network\.)?network_config_dir\s*=\s*["']([^"']+)["']/gm
 
-/** Returns a function that reads a network. Its result is undefined for Podman's built-in bridge, or if it is unknown. */
+/** Returns a function that reads a network. It returns undefined for Podman's built-in bridge or an unknown one. */
 export function findNetworks(
   own: Values,
   args: readonly string[],
