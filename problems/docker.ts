@@ -62,7 +62,8 @@ export const dockerProblems = {
   'label-unknown': (p: Label & { meant?: string }) =>
     `container ${p.container}: label ${p.label} has no effect; ` +
     (p.meant === undefined
-      ? 'the labels are org.midonet.ingress, egress, observe, security-groups and unfiltered, and other settings are driver options'
+      ? 'the labels are org.midonet.ingress, egress, observe, security-groups and unfiltered, ' +
+        'and other settings are driver options'
       : `did you mean ${p.meant}?`),
   'label-invalid': (p: Container & Failure) =>
     `container ${p.container}: all traffic is blocked, because its filters cannot be applied: ${p.reason}`,

@@ -1,4 +1,4 @@
-/** Problems of containers that would run with less than the lists that they ask for, and the refusals of their starts. */
+/** Problems and refusals of containers that would run with less than the lists that they ask for. */
 import { unfilteredLabel } from '../names/option-names.ts'
 import type { Catalog, Failure } from './catalog.ts'
 import { useDriver } from './docker.ts'

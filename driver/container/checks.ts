@@ -111,7 +111,7 @@ function isFiltered(store: Reader, { record, endpoints }: Running): boolean | un
   return !isEmpty(labelsOf(record)) || own.some(({ policy }) => policy !== undefined)
 }
 
-/** A list without a `dns` line leaves no sign, so each project of an old Compose that has no policy at all gets a note. */
+/** A list without a `dns` line leaves no sign, so each project of an old Compose without any policy gets a note. */
 function describeOldProjects(store: Reader, running: readonly Running[]): readonly string[] {
   const old = running.filter(({ record }) => isOfOldCompose(record))
   const projectsOf = (isMeant: (container: Running) => boolean) =>

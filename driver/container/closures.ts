@@ -1,7 +1,7 @@
 /**
  * The containers that have a network of another driver. Docker does not ask a driver about those networks, and does not
- * wait for the readers of its events. The agent therefore acts on `network connect`, which for a starting container comes
- * before its first process. Each listing repeats the work, which covers the time in which the agent was down.
+ * wait for the readers of its events. The agent therefore acts on `network connect`, which for a starting container
+ * comes before its first process. Each listing repeats the work, which covers the time in which the agent was down.
  */
 import pMap from 'p-map'
 import type { Problem } from '../../problems/index.ts'

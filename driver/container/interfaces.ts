@@ -23,7 +23,7 @@ export interface InterfaceSources {
   readonly optionsOf: (attachment: Attachment) => Options
 }
 
-/** Returns the interfaces that a container has, or gets with its start. An unknown network counts as another driver's. */
+/** Returns the interfaces that a container has, or gets with its start. An unknown network is another driver's. */
 export function interfacesOf(
   sources: InterfaceSources,
   container: Container,

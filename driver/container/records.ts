@@ -106,7 +106,7 @@ export class ContainerRecords {
     return exemptMs !== undefined && exemptMs === (startedMs ?? exemptMs)
   }
 
-  /** Replaces the time of the upgrade with the starts of the running containers, which no change of the clock affects. */
+  /** Replaces the time of the upgrade with the starts of the running containers, because the clock may go back. */
   noteRunning(running: readonly Container[]): void {
     const { upgradedMs, ...engine } = this.#engine
     if (upgradedMs === undefined || running.some(({ config }) => config === undefined)) return

@@ -1,7 +1,7 @@
 /**
  * The Compose services that have had a list. `docker compose -f compose.yaml up` leaves out the override, and creates
  * the same service without its labels. A container without the list is therefore refused if it lacks one of the files
- * that gave it. With the same files, the user has removed the list, as a `git revert` does, and the service is released.
+ * that gave it. With the same files, the user has removed the list, as `git revert` does, which releases the service.
  */
 import { LRUCache } from 'lru-cache'
 import type { Problem } from '../../problems/index.ts'
