@@ -30,7 +30,7 @@ const containerLine = z.looseObject({
   remembered: z.array(z.looseObject({ network: z.string() })),
 })
 const engineLine = z.looseObject({ engine: z.looseObject({}) })
-const newLine = z.union([containerLine, z.object({ engine: z.looseObject({}) })])
+const newLine = z.union([containerLine, engineLine])
 
 type OldLine = z.infer<typeof oldLine>
 type ContainerLine = z.infer<typeof containerLine>
@@ -51,21 +51,24 @@ export async function migrateContainerRecords(
   const current = readLines(readIfExists(file) ?? '', newLine)
 
   const containers = new Map<string, ContainerLine>()
-  let engine: unknown = {}
-  for (const line of current.values)
-    if ('container' in line) containers.set(line.container, line)
-    else engine = line.engine
+  let head: z.infer<typeof engineLine> = { engine: {} }
+  for (const line of current.values) {
+    const container = containerLine.safeParse(line).data
+    if (container === undefined) head = engineLine.parse(line)
+    else containers.set(container.container, container)
+  }
   for (const line of old.values)
     if ('container' in line)
       containers.set(line.container, merge(containers.get(line.container), line))
   const [version, rootDir] = releaseLines.split('\n')
-  if (version && rootDir) engine = { release: { version, rootDir } }
+  if (version && rootDir)
+    head = { ...head, engine: { ...head.engine, release: { version, rootDir } } }
 
   const closed = old.values.flatMap((line) => ('endpoint' in line ? line.endpoint : []))
   if (closed.length > 0) await holdEndpoints(closed)
   // The agent reports the damaged lines when it reads the file.
   const damaged = [...old.damaged, ...current.damaged].map((line) => `${line}\n`).join('')
-  const text = toJsonLines([{ engine }, ...containers.values()]) + damaged
+  const text = toJsonLines([head, ...containers.values()]) + damaged
   writeAtomic(file, text, { mode: 0o600, flush: true })
   // A power failure must not preserve the removals without the new name.
   flushDirectory(stateDir)

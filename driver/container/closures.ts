@@ -71,7 +71,7 @@ export class Closures {
   /** Starts the work for an event at once, because a pass may be waiting for another container. Schedules no pass. */
   #follow({ type, action, id = '', attributes }: DockerEvent): false {
     const container = attributes?.container
-    // The missed events may include a restart, so the next listing starts anew.
+    // The missed events may include a restart, so the next listing starts again.
     if (type === 'any') this.#closures.clear()
     if (type === 'container' && action === 'die') this.#closures.delete(id)
     if (type !== 'network' || container === undefined) return false

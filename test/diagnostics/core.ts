@@ -52,7 +52,13 @@ export function coreOf(scope: Scope, store: Store, hostId = 'h1'): Core {
     queries: new HostQueries(scope, store, hostId),
     links,
     docker,
-    containers: { records, inspections, notes: () => [] },
+    containers: {
+      records,
+      inspections,
+      notes: () => [],
+      closures: { problems: [] },
+      unfilteredOf: async () => [],
+    },
     selector: new Selector({ reader: store, names: docker.names, records }),
     engineDns: {
       given: new Emitter(),

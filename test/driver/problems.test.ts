@@ -74,7 +74,10 @@ test('an option that was given as a label is a problem', async (t) => {
   const { problems } = await start(t, [
     { ...alive, labels: { 'org.midonet.router': 'edge', team: 'web' } },
   ])
-  t.regex(await problems(), /label org\.midonet\.router has no effect; .* with -o or driver_opts/)
+  t.regex(
+    await problems(),
+    /label org\.midonet\.router does not reach the driver; .* with -o or driver_opts/,
+  )
 })
 
 test('a port binding is a problem until an endpoint or Docker publishes it', async (t) => {

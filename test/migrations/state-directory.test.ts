@@ -60,7 +60,7 @@ for (const release of releases)
         const withProjects = services.map((service: object) => ({ ...service, project: '' }))
         t.deepEqual(JSON.parse(after[name] ?? ''), { ...rest, services: withProjects })
         t.is(Observation.from(JSON.parse(after[name] ?? ''))?.services.size, services.length)
-      } else t.is(after[name], text, name)
+      } else t.is(after[name]?.replace(/,"upgradedMs":\d+},"format":10/, '}'), text, name)
       if (name.startsWith('reports/'))
         t.like(Run.from(JSON.parse(text))?.toJSON(), JSON.parse(text))
     }
@@ -74,7 +74,8 @@ test('the options and the engine of 0.2.0 become records, and damaged lines stay
   appendFileSync(join(stateDir, 'container-options'), '{"container":"torn')
   await migrate(stateDir)
   const { engine, containers, damaged } = recordsOf(stateDir)
-  t.deepEqual(engine, { release: { version: '20.10.24+dfsg1', rootDir: '/var/lib/docker' } })
+  t.deepEqual(engine.release, { version: '20.10.24+dfsg1', rootDir: '/var/lib/docker' })
+  t.true(Math.abs(Date.now() - (engine.upgradedMs ?? 0)) < 600_000)
   t.deepEqual(
     containers.flatMap(({ container, remembered }) =>
       remembered.map((entry) => ({ container, ...entry })),
@@ -118,6 +119,7 @@ for (const [title, plant] of Object.entries(failures))
 
 test('current data needs no write, and an unreadable observation does not stop the agent', async (t) => {
   const stateDir = stateOf(t, '54dc4cf5')
+  await migrate(stateDir)
   for (const file of [join(stateDir, 'containers'), observationOf(stateDir)]) blockWrite(file)
   mkdirSync(join(stateDir, 'observations', 'unreadable'))
   writeFileSync(join(stateDir, 'observations', 'torn'), '{"network":')
