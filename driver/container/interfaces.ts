@@ -23,7 +23,7 @@ export interface InterfaceSources {
   readonly optionsOf: (attachment: Attachment) => Options
 }
 
-/** Returns the interfaces that a container has, or gets with its start. An unknown network counts as another driver's. */
+/** Returns the interfaces that a container has, or gets with its start. An unknown network is another driver's. */
 export function interfacesOf(
   sources: InterfaceSources,
   container: Container,
@@ -111,7 +111,10 @@ function mayLackGateway(
   { store, summaries }: InterfaceSources,
   { id = '', network, driver }: Interface,
 ): boolean {
-  if (driver !== 'midonet') return summaries.find({ id, name: network })?.driver !== 'bridge'
+  if (driver !== 'midonet')
+    return !['bridge', 'macvlan', 'ipvlan'].includes(
+      summaries.find({ id, name: network })?.driver ?? '',
+    )
   const stored = store.get('network', id)
   return stored !== undefined && bypassesGroups(stored)
 }

@@ -1,7 +1,7 @@
 /**
  * The Compose services that have had a list. `docker compose -f compose.yaml up` leaves out the override, and creates
  * the same service without its labels. A container without the list is therefore refused if it lacks one of the files
- * that gave it. With the same files, the user has removed the list, as a `git revert` does, and the service is released.
+ * that gave it. With the same files, the user has removed the list, as `git revert` does, which releases the service.
  */
 import { LRUCache } from 'lru-cache'
 import type { Problem } from '../../problems/index.ts'
@@ -45,10 +45,18 @@ export class ServiceLists {
     if (source === undefined || stored === undefined || secondsOf(container) < stored.firstS)
       return undefined
     const lists = stored.lists.filter((direction) => !declared.includes(direction))
-    const files = stored.files.filter((file) => !source.files.includes(file))
-    if (lists.length === 0 || files.length === 0) return undefined
-    const { project, service } = source
-    return { code: 'service-list-lost', container: container.name, project, service, lists, files }
+    const { project, service, files } = stored
+    const missing = files.filter((file) => !source.files.includes(file))
+    if (lists.length === 0 || missing.length === 0) return undefined
+    return {
+      code: 'service-list-lost',
+      container: container.name,
+      project,
+      service,
+      lists,
+      files,
+      missing,
+    }
   }
 
   /** Records the lists of a service's container, once. After a failure, the next call tries again. Never rejects. */
