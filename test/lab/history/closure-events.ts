@@ -126,12 +126,12 @@ async function restartClosed(scene: Scene, service: Service): Promise<void> {
   const { machine, random, invariants } = scene
   const ids = containersOf(scene, service).map(({ id }) => id)
   const name = choose(random, [
-    undefined,
+    'docker-restart',
     'restart-dockerd',
     'boot-docker-first',
     'boot-agent-first',
   ])
-  await (name === undefined
+  await (name === 'docker-restart'
     ? addInterfaces(scene, () => machine.engine.mustDocker('restart', ...ids))
     : invariants.untilClosed(async () => {
         await events[name](scene)
