@@ -52,11 +52,9 @@ export async function migrateContainerRecords(
 
   const containers = new Map<string, ContainerLine>()
   let head: z.infer<typeof engineLine> = { engine: {} }
-  for (const line of current.values) {
-    const container = containerLine.safeParse(line).data
-    if (container === undefined) head = engineLine.parse(line)
-    else containers.set(container.container, container)
-  }
+  for (const line of current.values)
+    if (isContainerLine(line)) containers.set(line.container, line)
+    else head = line
   for (const line of old.values)
     if ('container' in line)
       containers.set(line.container, merge(containers.get(line.container), line))
@@ -86,6 +84,10 @@ export function noteUpgrade(stateDir: string): void {
   if (line === undefined || 'format' in line) return
   const upgraded = { engine: { ...line.engine, upgradedMs: Date.now() }, format: 10 }
   writeAtomic(file, toJsonLines([upgraded]) + others.join('\n'), { mode: 0o600, flush: true })
+}
+
+function isContainerLine(line: z.infer<typeof newLine>): line is ContainerLine {
+  return 'container' in line
 }
 
 function merge(
