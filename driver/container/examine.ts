@@ -10,6 +10,7 @@ import type { DockerMirror } from '../engine/mirror.ts'
 import { type NetworkReference, NetworkSummaries } from '../engine/network-summaries.ts'
 import type { DockerDirectory } from './directory.ts'
 import { declaredBy, type Exposure, exposureOf, type Subject } from './exposure.ts'
+import { type HookSources, withServiceLabels } from './hook.ts'
 import { gatewayBridge, interfacesOf } from './interfaces.ts'
 import { filterLabels } from './label-keys.ts'
 import {
@@ -23,7 +24,7 @@ import {
 } from './record.ts'
 import type { ContainerRecords } from './records.ts'
 import type { Origin } from './records-file.ts'
-import { isEmpty, lostOptions, protectionsOf } from './remembered.ts'
+import { lostOptions, protectionsOf } from './remembered.ts'
 import { ServiceLists } from './service-lists.ts'
 
 /** The limits of the examination. */
@@ -59,7 +60,8 @@ export interface ExaminerDependencies {
   readonly directory: DockerDirectory
 }
 
-type Labelled = Omit<Examined, 'exposure' | 'isUncertain'> & Pick<Subject, 'lack'>
+/** A container with the origins of its labels. */
+export type Labelled = Omit<Examined, 'exposure' | 'isUncertain'> & Pick<Subject, 'lack'>
 
 /** Examines containers. All waits are bounded, and no method rejects. */
 export class Examiner {
@@ -193,51 +195,16 @@ export class Examiner {
     return { container, imageFailure, originOf: (label) => records.originOf(container.id, label) }
   }
 
-  /** Compose 5.3 to 5.5 gives a hook the image, the volumes and the networks of its service, but not the labels. */
   async #labelHook(hook: Container, isUrgent: boolean): Promise<Labelled> {
-    const { records, directory } = this.#dependencies
-    const own = await this.#label(hook, isUrgent)
-    const isOfService = ({ service, compose }: Container) =>
-      compose !== undefined &&
-      service?.project === hook.service?.project &&
-      service?.name === hook.service?.name
-    const original = hook.hook?.volumesFrom
-      .flatMap(
-        (id) =>
-          records.get(id) ?? (/^[0-9a-f]{64}$/.test(id) ? directory.read(id) : undefined) ?? [],
-      )
-      .find(isOfService)
-    const reason =
-      `it is a hook of service ${hook.service?.name}, whose labels Compose has not passed; ` +
-      'upgrade Compose to 5.6 or later'
-    const unlisted = {
-      ...own,
-      lack: { code: 'label-invalid', container: hook.name, reason },
-    } as const
-    if (original === undefined) {
-      const hasLists = records.existing.some(
-        (other) => isOfService(other) && !isEmpty(labelsOf(other)),
-      )
-      return hasLists && isEmpty(hook.labels) ? unlisted : own
-    }
-    if (records.get(original.id) === undefined) records.put(original)
-    const { originOf, imageFailure, exposure } = await this.examine(original, isUrgent)
-    if (isEmpty(original.labels)) return { ...own, lack: exposure.fault }
-    // An image that poses as a hook must not get the labels of another container, which may allow more.
-    const image = await this.#readImage(hook)
-    if ('failure' in image || composeMarks.hook in image.labels) return unlisted
-    const isOwn = (label: string) => own.originOf(label) === 'user'
-    const kept = Object.entries(hook.labels).filter(([label]) => isOwn(label))
-    return {
-      container: {
-        ...hook,
-        labels: { ...hook.labels, ...original.labels, ...Object.fromEntries(kept) },
+    const sources: HookSources = {
+      ...this.#dependencies,
+      examine: (container) => this.examine(container, isUrgent),
+      imageLabelsOf: async (container) => {
+        const image = await this.#readImage(container)
+        return 'labels' in image ? image.labels : undefined
       },
-      originOf: (label) =>
-        isOwn(label) || !(label in original.labels) ? own.originOf(label) : originOf(label),
-      imageFailure: own.imageFailure ?? imageFailure,
-      lack: exposure.fault,
     }
+    return withServiceLabels(sources, await this.#label(hook, isUrgent))
   }
 
   #subjectOf({ container, originOf }: Labelled): Subject {

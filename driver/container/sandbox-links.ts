@@ -107,7 +107,10 @@ function findLink(
   const holders = [...links.addresses(), ...links.addresses6()]
     .filter(({ cidr }) => wanted.includes(addressOf(cidr)))
     .map((address) => address.interface)
-  const candidates = links.list().filter((link) => mac === '' || link.mac === mac)
+  // The networks of two tenants can have the same address, but only ipvlan has no MAC address.
+  const candidates = links
+    .list()
+    .filter((link) => (mac === '' ? link.kind !== 'veth' : link.mac === mac))
   const only = isKnown && mac !== '' && candidates.length === 1 ? candidates[0] : undefined
   return candidates.find(({ name }) => holders.includes(name)) ?? only
 }

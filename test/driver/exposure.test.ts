@@ -301,6 +301,14 @@ test('a hook gets the labels of its service, or is refused', async (t) => {
   t.false(world.isOpen('bridged', 'lan'))
 })
 
+test("an image that poses as a service does not get that service's hook refused", async (t) => {
+  const world = await ContainerWorld.start(t, settings)
+  await world.run('forger', { imageLabels: { ...fromFiles('a.yaml'), ...none } })
+  await t.notThrowsAsync(
+    world.run('hook', { labels: composeLabels('shop', 'app', { hook: 'pre_start' }) }),
+  )
+})
+
 test('a Swarm task loses the routing mesh, and is refused if only that could serve its ports', async (t) => {
   const foreign = { mesh: { driver: 'overlay', isIngress: true } }
   const world = await ContainerWorld.start(t, { networks: { red: {}, inner: {} }, foreign })

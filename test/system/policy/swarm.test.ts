@@ -6,7 +6,7 @@ import { pluginName } from '../../lab/docker/plugin-machine.ts'
 import { SwarmMachines, swarmMs } from '../../lab/docker/swarm-machines.ts'
 import { createService } from '../../lab/docker/swarm-web.ts'
 import { type Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
-import { Sockets } from '../../lab/traffic/sockets.ts'
+import { askDatagram, Sockets } from '../../lab/traffic/sockets.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const service = (name: string, node: string, labels: object, more: object = {}) => ({
@@ -142,3 +142,57 @@ test.serial(
     await eventually(t, problems, /^service shop_other: .*move it from deploy.labels to labels.*$/)
   },
 )
+
+test.serial("a task with a list keeps its UDP port, and loses Swarm's own networks", async (t) => {
+  const swarm = await SwarmMachines.open(builtPlugin(), 1)
+  const node = swarm.machine(0)
+  const sockets = [new Sockets(await node.namespaceOf('outside'))]
+  t.teardown(async () => {
+    if (!t.passed) t.log(swarm.log())
+    for (const one of sockets) one.close()
+    await swarm.close()
+  })
+  await sockets[0]?.serve(443)
+  await swarm.createNetwork('net', '10.110.0.0/24')
+  await node.mustDocker(
+    'network',
+    'create',
+    '-d',
+    pluginName,
+    '--internal',
+    '--subnet=10.111.0.0/24',
+    'inner',
+  )
+  await node.mustDocker('network', 'create', '-d', 'overlay', 'other')
+  const create = (name: string, on: string, ...more: string[]) =>
+    createService(node, name, ['sleep', '1000'], `--network=${on}`, ...more)
+  const listed = '--container-label=org.midonet.ingress=any:53/udp'
+  await create('echo', 'net', listed, '--publish=5353:53/udp')
+  await create('forgotten', 'other', listed)
+  await create('chosen', 'other', listed, '--container-label=org.midonet.unfiltered=other')
+  await create('hidden', 'inner', listed, '--publish=8080:80', '--restart-condition=none')
+  await create('misplaced', 'net', '--label=org.midonet.ingress=none', '--restart-condition=none')
+  for (const name of ['echo', 'forgotten', 'chosen']) await swarm.converged(name)
+
+  const taskOf = (name: string) => node.mustDocker('ps', '-q', '-f', `name=${name}`)
+  const inside = new Sockets(await node.namespaceOf(await taskOf('echo')))
+  sockets.push(inside)
+  await inside.serveDatagrams(53)
+  const client = await sockets[0]?.datagrams()
+  await eventually(
+    t,
+    async () => client && askDatagram(client, hostAddress, 5353),
+    new RegExp(outsideAddress),
+  )
+
+  const codes = async () => (await node.status()).problemDetails?.map(({ code }) => code)
+  await eventually(t, codes, ['service-label-ignored', 'interface-closed'])
+  const reaches = async (name: string) =>
+    (await node.exec(await taskOf(name), 'nc', '-w', '2', outsideAddress, '443', '-e', 'true'))
+      .code === 0
+  t.deepEqual([await reaches('forgotten'), await reaches('chosen')], [false, true])
+  const errorOf = (name: string) =>
+    node.mustDocker('service', 'ps', '--no-trunc', '--format={{.Error}}', name)
+  await eventually(t, () => errorOf('hidden'), /mode: host.*org.midonet.unfiltered: ingress/)
+  await eventually(t, () => errorOf('misplaced'), /move it from deploy.labels/)
+})
