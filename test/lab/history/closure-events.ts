@@ -23,6 +23,7 @@ import {
   containerCommandsOf,
   dnsOf,
   networkCommandOf,
+  scaleFlagsOf,
   withoutOverride,
 } from './definition.ts'
 import { type Command, type Event, events, interruptAgent, type Scene, signals } from './events.ts'
@@ -324,12 +325,13 @@ async function dropDriver(scene: Scene): Promise<void> {
     bridges: [...Object.keys(service.networks), ...(service.bridges ?? [])],
     // Only the oracle sees this label. It stands for the lists in the override.
     labels: asksForList(withoutDefaults(before), service.name) ? { egress: [] } : undefined,
-    replicas: 1,
   }))
   const bridges = [...before.networks, ...(before.bridges ?? [])]
   expect(scene, { ...before, networks: [], bridges, services })
   const { base } = composeFilesOf(world.application)
-  await scene.invariants.untilClosed(() => machine.compose({ base }, 'up', '-d'))
+  await scene.invariants.untilClosed(() =>
+    machine.compose({ base }, 'up', '-d', ...scaleFlagsOf(services)),
+  )
   await checkSettled(scene)
   if (random.below(3) === 0) await interrupt(scene)
   expect(scene, before)

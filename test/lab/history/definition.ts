@@ -129,6 +129,13 @@ export function composeFilesOf(application: Application, isShared = false): Requ
   }
 }
 
+/** Returns the arguments of `up` that set the numbers of replicas. */
+export function scaleFlagsOf(services: readonly Service[]): string[] {
+  return services
+    .filter(({ replicas }) => replicas > 1)
+    .map(({ name, replicas }) => `--scale=${name}=${replicas}`)
+}
+
 const flag = (name: string, value: unknown) => (value ? [`--${name}=${value}`] : [])
 const pairsOf = (settings: Readonly<Record<string, string | undefined>>) =>
   Object.entries(settings).flatMap(([key, text]) => (text ? `${key}=${text}` : []))

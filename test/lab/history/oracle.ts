@@ -200,9 +200,8 @@ function entriesOf(
 ): readonly Entry[] {
   const { service, network } = side
   if (serviceOf(application, service)?.bridges?.includes(network)) {
-    const { isInternal } = application.bridges?.find(({ name }) => name === network) ?? {}
     const isClosed = !side.isExempt && closedNetworksOf(application, service).includes(network)
-    return isClosed || (isExternal && isInternal) ? [] : [parse('any')]
+    return isClosed ? [] : [parse('any')]
   }
   const all = attachmentsOf(application, service)
   const here = all.find(({ name }) => name === network)

@@ -2,7 +2,7 @@
 
 import { hostAddress, outsideAddress } from '../engine.ts'
 import type { BalancerSpec } from '../stage/balancer.ts'
-import { type Application, type Direction, networkOf } from './application.ts'
+import { type Application, type Direction, isBridge, networkOf } from './application.ts'
 import type { Container } from './containers.ts'
 import { type Peer, type Port, passes } from './oracle.ts'
 import { ports, type Reached, web } from './station.ts'
@@ -106,7 +106,6 @@ function isAllowedBy(
   peerOf: (end: End) => Peer,
   isExempt: (container: Container) => boolean,
 ): boolean {
-  if (client.container && server.container && client.network !== server.network) return false
   // Compose updates one container after the other, so each end may follow a different file.
   const allows = ({ container, network = '' }: End, direction: Direction, peer: Peer) =>
     container === undefined ||
@@ -124,8 +123,21 @@ function isAllowedBy(
   return allows(client, 'egress', dialed) && allows(server, 'ingress', peerOf(client))
 }
 
+function crossesNetworks({ client, server }: Path): boolean {
+  return (
+    client.container !== undefined &&
+    server.container !== undefined &&
+    client.network !== server.network
+  )
+}
+
 /** Returns whether the connection must work once the application has recovered. */
 export function mustWork(application: Application, path: Path): boolean {
+  const { client, server } = path
+  const leavesInternalBridge = application.bridges?.some(
+    ({ name, isInternal }) => isInternal && (client.network === name) !== (server.network === name),
+  )
+  if (crossesNetworks(path) || leavesInternalBridge) return false
   const peerOf = ({ container, network = '', address }: End) => ({
     address,
     names: container?.namesOn(network),
@@ -137,7 +149,12 @@ export function mustWork(application: Application, path: Path): boolean {
 
 /** Returns whether the connection may work while Compose goes from one of the files to another. */
 export function mayWork(files: readonly Application[], path: Path): boolean {
-  const { domain = '', client } = path
+  const { domain = '', client, server } = path
+  // Docker 20.10 does not isolate its bridge networks for IPv6.
+  const isDockers = files.some((file) =>
+    [client, server].every(({ network }) => isBridge(file, network)),
+  )
+  if (crossesNetworks(path) && !isDockers) return false
   const peerOf = ({ container, address }: End) => ({
     address,
     names: container?.possibleNames,

@@ -5,7 +5,12 @@ import { form } from '../cluster/state.ts'
 import { Engine, EngineError } from '../engine.ts'
 import type { Application, Service } from './application.ts'
 import type { Container } from './containers.ts'
-import { composeFilesOf, containerCommandsOf, networkCommandOf } from './definition.ts'
+import {
+  composeFilesOf,
+  containerCommandsOf,
+  networkCommandOf,
+  scaleFlagsOf,
+} from './definition.ts'
 import { agentSettings, Machine, servers } from './machine.ts'
 import { withoutClosures } from './oracle.ts'
 
@@ -138,11 +143,8 @@ export class World {
     await this.#onAll(async (machine) => {
       if (this.standIns.has(machine)) return
       const services = this.servicesOn(machine)
-      const scales = services
-        .filter(({ replicas }) => replicas > 1)
-        .map(({ name, replicas }) => `--scale=${name}=${replicas}`)
       if (services.length === 0) await this.clear(machine)
-      else await this.#upOn(machine, scales)
+      else await this.#upOn(machine, scaleFlagsOf(services))
       machine.hasLostContainers = false
       machine.hasStoppedContainers = false
     })

@@ -7,6 +7,11 @@ const swarm = { name: 'lists-swarm', files: ['system/policy/swarm'] }
 const dns = { name: 'dns-proxy', files: ['system/policy/dns'] }
 const history = { files: ['system/policy/history'] }
 const historyNeeds = ['conda-compose', latestPlugin] as const
+/** A short soak need not draw any of these events. */
+const mistakes = [
+  '9,up,bridge-at-start:1,connect-bridge:1,bridge-only:1,shared-proxy:1,misspell-label:1',
+  '8,up,connect-network:1,drop-override:2,hook:2,drop-driver:1',
+].join(' ')
 const tls = { name: 'lists-tls', files: ['system/policy/tls'] }
 const labels = { files: ['system/policy/labels'] }
 const closed = { name: 'closed-interfaces', files: ['system/policy/closed'] }
@@ -34,6 +39,13 @@ export const jobs: readonly Job[] = [
     shards: ['soaks'],
     needs: historyNeeds,
     env: { HISTORY: '7,upgrade' },
+  },
+  {
+    ...history,
+    variant: 'closed',
+    shards: ['soaks'],
+    needs: ['conda-compose'],
+    env: { HISTORY: mistakes },
   },
   { ...history, ...soak, shards: ['search'], ...against('docker', 'sid', historyNeeds) },
   { ...labels, shards: ['faults'] },
