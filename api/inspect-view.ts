@@ -195,6 +195,8 @@ export interface Flow {
   readonly causeCode?: string | undefined
   /** The lists that deny the connection, or that would deny it outside observe mode. */
   readonly deniedBy?: Direction[] | undefined
+  /** The entry that the ingress list lacks, if the client has used a published port of its own host. */
+  readonly ingressEntry?: string | undefined
   /**
    * The names that the client has resolved to `dst`, the most recent first. The packets do not show which of them
    * it has meant. With the protocol `dns`, this is the name of a denied lookup.

@@ -63,7 +63,7 @@ export interface Suggestion {
 /** An entry of a list with the addresses that it currently matches. */
 export interface EntryInForce {
   readonly entry: string
-  readonly kind: 'any' | 'internet' | 'host' | 'container' | 'cidr' | 'dns'
+  readonly kind: 'any' | 'internet' | 'host' | 'local-containers' | 'container' | 'cidr' | 'dns'
   /**
    * The first addresses, each with the name of its container or the DNS name that was looked up. It is absent if the
    * entry has no members, and for a DNS name of a container on another host.

@@ -23,10 +23,11 @@ export function missingEntries(
 ): readonly string[] {
   const { direction, list } = subject
   const denied = connections.filter(({ deniedBy }) => deniedBy?.includes(direction))
-  const entries = denied
-    .flatMap((connection) => nameConnection(subject, connection) ?? [])
-    .flatMap(entriesOf)
-    .map(formatEntry)
+  const entries = denied.flatMap((connection) => {
+    if (direction === 'ingress' && connection.ingressEntry) return connection.ingressEntry
+    const named = nameConnection(subject, connection)
+    return named === undefined ? [] : entriesOf(named).map(formatEntry)
+  })
   const lookups = denied.flatMap(({ protocol, dnsNames = [] }) =>
     protocol === 'dns' ? dnsNames : [],
   )

@@ -27,7 +27,11 @@ export async function withSecondList(
   const roundTrip: TraceDependencies['roundTrip'] = (port, packet, options) =>
     dependencies.roundTrip(port, packet, { ...options, observesEgress: port === start.port })
   const paths = await follow({ ...dependencies, roundTrip }, start)
-  return paths.some((path) => isDeniedBy(path, second)) ? { ...cause, isByBothLists: true } : cause
+  const denying = paths.find((path) => isDeniedBy(path, second))
+  if (denying === undefined) return cause
+  const other = denying.failure?.code === 'request-denied' ? denying.failure.cause : undefined
+  const ingressEntry = other?.code === 'policy' ? other.ingressEntry : undefined
+  return { ...cause, isByBothLists: true, ...(ingressEntry && { ingressEntry }) }
 }
 
 /** Returns the lists that deny a request, or that would deny it outside observe mode. */

@@ -1,6 +1,6 @@
 /** Deny reasons: the security group, rule, route or pool that is responsible for dropping a packet. */
 
-import type { HostDrop } from '../gateway/host/trace.ts'
+import type { HostDrop, HostPacket } from '../gateway/host/trace.ts'
 import { internalRuleName } from '../gateway/uplink/uplink-rule.ts'
 import { type Names, replaceIds } from '../names/names.ts'
 import {
@@ -19,6 +19,7 @@ import { formatPortList } from '../text/port-list.ts'
 import { isHoldChain, isHoldEgressChain, parseMemberChain } from '../topology/generated.ts'
 import type { Condition, Endpoint, Rule } from '../topology/model.ts'
 import type { Direction } from '../topology/policy/entry.ts'
+import { isLocalContainerAddress } from '../topology/policy/local-containers.ts'
 import type { Reader } from '../topology/store/store.ts'
 
 /** The commonly used fields of a rule's condition. Address groups are given by name. */
@@ -48,6 +49,8 @@ export type DenyReason =
       readonly network?: string
       /** Present if the list at the other end has no matching entry either. It may be in observe mode. */
       readonly isByBothLists?: true
+      /** The entry that the ingress list lacks, if NAT has hidden the client so that its name would not match. */
+      readonly ingressEntry?: string
     }
   /** The address and port are those of an entry with `/tls`. `name` is empty if the client has sent none. */
   | { readonly code: 'server-name'; readonly name: string }
@@ -148,6 +151,17 @@ export function findDenyReason(reader: Reader, reason: Reason, deniedBy: string)
   return { code: 'other', reason }
 }
 
+/** Adds the missing entry to the denial of an ingress list, if the request is from `local-containers`. */
+export function withIngressEntry(
+  cause: DenyReason,
+  { protocol, src, dstPort }: Pick<HostPacket, 'protocol' | 'src' | 'dstPort'>,
+): DenyReason {
+  if (cause.code !== 'policy' || cause.direction !== 'ingress') return cause
+  if (!isLocalContainerAddress(src) || dstPort === 0) return cause
+  const suffix = protocol === 'tcp' ? '' : `/${protocol}`
+  return { ...cause, ingressEntry: `local-containers:${dstPort}${suffix}` }
+}
+
 /** Returns the endpoint whose security groups a generated chain implements, if there is one. */
 export function memberOfChain(reader: Reader, chain: string): Endpoint | undefined {
   return reader.get('endpoint', parseMemberChain(chain)?.endpoint)
@@ -211,7 +225,9 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
       return `security group ${cause.groups.join(' and ')} ${verb} ${allowedText(cause.allowed)}`
     }
     case 'policy':
-      return listsText(cause, named)
+      return cause.ingressEntry === undefined
+        ? listsText(cause, named)
+        : `${listsText(cause, named)}; through a published port, the client is ${cause.ingressEntry}`
     case 'server-name':
       return cause.name === ''
         ? 'its egress entry has /tls, but the connection has no TLS server name'

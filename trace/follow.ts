@@ -23,7 +23,7 @@ import { siblingsOf } from '../topology/referrers.ts'
 import { isOfDnsProxy } from '../topology/service-port.ts'
 import type { Reader } from '../topology/store/store.ts'
 import { indexed } from '../values/cache.ts'
-import type { DenyReason } from './deny-reason.ts'
+import { type DenyReason, withIngressEntry } from './deny-reason.ts'
 import type { TraceDependencies } from './dependencies.ts'
 import { portOfAddress } from './endpoint.ts'
 import { findMacs, tracePacketOf } from './packet.ts'
@@ -91,7 +91,9 @@ export async function continueTrip(
   const { there, receiver, received } = trip
   const path: Path = { ...before, legs: [...before.legs, { ...at, trip }] }
   const cause = findRequestDenial(reader, trip)
-  if (cause !== undefined) return [denied(path, cause)]
+  // The server's list sees the port after the DNAT of an uplink or a VIP.
+  const arrived = { ...at.packet, dstPort: received?.dstPort ?? at.packet.dstPort }
+  if (cause !== undefined) return [denied(path, withIngressEntry(cause, arrived))]
   if (there.outcome === 'consumed') return [path]
   if (receiver === undefined || received === undefined)
     return [withUnchecked(path, { code: 'unresolved', address: at.packet.dst })]

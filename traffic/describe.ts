@@ -12,7 +12,12 @@ import type { Vip } from '../topology/model.ts'
 import { siblingsOf } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
 import { denyingLists, withSecondList } from '../trace/both-lists.ts'
-import { type DenyReason, findDenyReason, protocolName } from '../trace/deny-reason.ts'
+import {
+  type DenyReason,
+  findDenyReason,
+  protocolName,
+  withIngressEntry,
+} from '../trace/deny-reason.ts'
 import type { TraceDependencies } from '../trace/dependencies.ts'
 import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
 import { TracePacketError } from '../trace/packet.ts'
@@ -63,7 +68,7 @@ export async function describeVerdict(
   const cause: DenyReason =
     reason === 'server-name' && server.address !== ''
       ? { code: reason, name: hello?.name ?? '' }
-      : findDenyReason(reader, reason, by)
+      : withIngressEntry(findDenyReason(reader, reason, by), { ...ends, dstPort: port })
   const isEgress = isReply !== true && cause.code === 'policy' && cause.direction === 'egress'
   const endpoint = isEgress ? recent?.endpoint(client.port) : undefined
   const expired = recent?.expiredNames(client.port, server.address)
@@ -280,14 +285,16 @@ function findFailure(
 function causeOf(
   failure: PathFailure,
   names: Names,
-): Pick<FlowLine, 'cause' | 'causeCode' | 'deniedBy'> {
+): Pick<FlowLine, 'cause' | 'causeCode' | 'deniedBy' | 'ingressEntry'> {
   const cause = failureText(failure, names)
   if (failure.code === 'tunnel-down') return { cause, causeCode: failure.code }
   // No entry for the request would allow its denied replies.
   const deniedBy = failure.code === 'request-denied' ? denyingLists(failure.cause) : []
+  const ingressEntry = failure.cause.code === 'policy' && failure.cause.ingressEntry
   return {
     cause,
     causeCode: failure.cause.code === 'other' ? failure.cause.reason : failure.cause.code,
     ...(deniedBy.length > 0 && { deniedBy }),
+    ...(ingressEntry && { ingressEntry }),
   }
 }

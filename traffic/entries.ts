@@ -5,6 +5,7 @@
  *   connection ─ entriesOf ─ entries ─┬─ listFor ─ the smallest list, with notes
  *   lookups ──────────────────────────┘
  */
+
 import type { PolicyNote } from '../api/policy.ts'
 import { hostCidr } from '../topology/cidr.ts'
 import { groupBy } from '../topology/group-by.ts'
@@ -16,6 +17,7 @@ import {
   parseEntry,
 } from '../topology/policy/entry.ts'
 import { isCanonicalEntry, limits as listLimits } from '../topology/policy/list.ts'
+import { isLocalContainerAddress } from '../topology/policy/local-containers.ts'
 import { mayOpen } from '../topology/policy/names.ts'
 
 const limits = {
@@ -80,7 +82,15 @@ export const unlistedNote: PolicyNote = {
 /** Orders names and entries, with numbers by their value. */
 export const { compare } = new Intl.Collator('en', { numeric: true })
 /** The order of the entries. If a list is too long, the last ones are left out. */
-const order: readonly Peer['kind'][] = ['any', 'internet', 'host', 'container', 'dns', 'cidr']
+const order: readonly Peer['kind'][] = [
+  'any',
+  'internet',
+  'host',
+  'local-containers',
+  'container',
+  'dns',
+  'cidr',
+]
 
 /** Returns the narrowest entries that allow a connection and that survive a change of addresses. */
 export function entriesOf(connection: NamedConnection): readonly PolicyEntry[] {
@@ -96,6 +106,8 @@ export function entriesOf(connection: NamedConnection): readonly PolicyEntry[] {
   } = connection
   const exact = (peers: readonly Peer[]) =>
     peers.map((peer) => ({ peer, protocol, ports })).filter((entry) => isExact(entry, direction))
+  if (direction === 'ingress' && isLocalContainerAddress(address))
+    return exact([{ kind: 'local-containers' }])
   const named = neighbor ? spellingsOf(neighbor).flatMap((peers) => exact(peers).slice(0, 1)) : []
   if (named.length > 0) return named
   if (keyword !== undefined) return exact([{ kind: keyword }])

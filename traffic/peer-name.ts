@@ -4,6 +4,7 @@ import { hostOnlyNetworks, servedNetworks } from '../gateway/uplink/link.ts'
 import { displayName } from '../names/names.ts'
 import { addressOf } from '../topology/cidr.ts'
 import type { Endpoint, Uplink, Vip } from '../topology/model.ts'
+import { isLocalContainerAddress } from '../topology/policy/local-containers.ts'
 import type { Reader } from '../topology/store/store.ts'
 import { vipsAt } from '../trace/packet.ts'
 import { indexed } from '../values/cache.ts'
@@ -26,6 +27,7 @@ export class PeerNames {
 
   /** Returns a peer's name. If several endpoints have its address, the one closest to `other` is chosen. */
   nameOf({ port, address }: End, other: End): string {
+    if (isLocalContainerAddress(address)) return 'local-containers'
     const uplink = this.#reader.get('uplink', port)
     if (uplink !== undefined) return this.#isHost(uplink, address) ? 'host' : address || 'outside'
     const endpoint = this.endpointOf({ port, address }, other)

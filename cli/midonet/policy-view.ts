@@ -57,6 +57,7 @@ function sourceText({ storedList, from }: EntryInForce): string {
 function matchesText({ entry, kind, matches, matchCount = 0 }: EntryInForce, host: string): string {
   if (kind === 'any') return 'all addresses'
   if (kind === 'internet') return 'public addresses'
+  if (kind === 'local-containers') return "this host's containers, through a published port"
   if (kind === 'cidr') return entry.match(/\/\d/) ? 'this subnet' : 'this address'
   if (matches === undefined) return `known only on host ${host}`
   if (matchCount === 0)

@@ -20,7 +20,7 @@ export interface HostFlows {
 /** Drops the fields that a report does not store, so that an unchanged report equals the stored one. */
 export function reportedFlow(flow: Flow): Flow {
   const { from, to, src, dst, protocol, port, verdict, cause, packets, last } = flow
-  const { dnsNames, allowedBy, allowingEntries, causeCode, deniedBy } = flow
+  const { dnsNames, allowedBy, allowingEntries, causeCode, deniedBy, ingressEntry } = flow
   return {
     from,
     to,
@@ -37,6 +37,7 @@ export function reportedFlow(flow: Flow): Flow {
     ...(allowingEntries !== undefined && { allowingEntries }),
     ...(causeCode !== undefined && { causeCode }),
     ...(deniedBy !== undefined && { deniedBy }),
+    ...(ingressEntry !== undefined && { ingressEntry }),
   }
 }
 

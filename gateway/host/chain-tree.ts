@@ -28,6 +28,16 @@ export function linesOf(rules: readonly string[]): string {
   return rules.map((rule) => `${rule}\n`).join('')
 }
 
+/** Adds a chain. With a hook, it is a base chain that accepts by default. */
+export function addChain(
+  chains: Chains,
+  name: string,
+  hook: string | undefined,
+  rules: readonly string[],
+): void {
+  chains.set(name, linesOf([...(hook === undefined ? [] : [`${hook}; policy accept;`]), ...rules]))
+}
+
 /**
  * Adds a tree whose root is the chain `name`. `matchOf` returns the match for the keys that have a prefix. Entries
  * with equal keys keep their order.

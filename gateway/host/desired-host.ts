@@ -147,5 +147,5 @@ function keyOf(mapping: DesiredPortMapping): string {
     address6,
     port,
   } = mapping
-  return `${endpoint} ${mapping.interface} ${protocol} ${hostAddress} ${hostPort} ${address} ${address6} ${port}`
+  return `${endpoint} ${mapping.interface} ${protocol} ${hostAddress} ${hostPort} ${address} ${address6} ${port} ${mapping.judgesClients}`
 }

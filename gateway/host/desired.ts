@@ -11,6 +11,7 @@ import { cachedByIdentity } from '../../values/cache.ts'
 import { smallestMtu } from '../uplink/addressing.ts'
 import { currentModes, type RoutedAddresses } from '../uplink/egress.ts'
 import { type DirectClients, directClients, hairpinClients } from '../uplink/hairpin.ts'
+import { isJudgingServer } from '../uplink/judging-server.ts'
 import {
   hostIp,
   mtuNetworks,
@@ -80,6 +81,8 @@ export interface DesiredPortMapping {
   /** The IPv4 target of a mapping on IPv6 alone, to which only the agent's proxy connects. */
   readonly proxyAddress?: string | undefined
   readonly port: number
+  /** Set if no forwarded connection may arrive with an address of the host, because an ingress list would trust it. */
+  readonly judgesClients?: true
 }
 
 /** This host's end of a tunnel zone. */
@@ -116,10 +119,17 @@ export function desiredRouter(store: Reader, stored: Uplink, known?: DesiredUpli
   const uplink = known !== undefined && isDeepStrictEqual(found, known) ? known : found
   const portMappings: DesiredPortMapping[] = []
   const cache = mappingsThrough(uplink)
+  const judging = new Map<string, boolean>()
   for (const current of portMappingsOf(store, stored)) {
-    const cached = cache.get(current)
-    const mappings = cached ?? describePortMapping(store, current, uplink, uplink.routedAddresses)
-    if (cached === undefined) cache.set(current, mappings)
+    const { endpoint } = current
+    const judges = judging.get(endpoint) ?? isJudgingServer(store, stored.router, endpoint)
+    judging.set(endpoint, judges)
+    let mappings = cache.get(current)
+    if (mappings === undefined || (mappings[0]?.judgesClients ?? false) !== judges) {
+      mappings = describePortMapping(store, current, uplink, uplink.routedAddresses)
+      if (judges) mappings = mappings.map((mapping) => ({ ...mapping, judgesClients: true }))
+      cache.set(current, mappings)
+    }
     for (const mapping of mappings) portMappings.push(mapping)
   }
   return { uplink, portMappings }

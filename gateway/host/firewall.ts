@@ -34,8 +34,8 @@ import {
   ownsPolicy,
 } from './iptables.ts'
 import type { HostNetwork } from './network.ts'
+import { dockerBridgePrefix } from './nft-match.ts'
 import type { HostEnvironment, LanAddress } from './nftables.ts'
-import { dockerBridgePrefix } from './nftables.ts'
 
 /** Inspects the host's other firewalls and opens them for uplinks. */
 export class Firewalls {

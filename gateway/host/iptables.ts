@@ -14,7 +14,7 @@ import { GatewayError } from '../error.ts'
 import { type KernelSettings, type Run, runToResult } from './exec.ts'
 import { families, listTable, tokenize } from './iptables-listing.ts'
 import type { HostNetwork } from './network.ts'
-import { dockerBridgePrefix } from './nftables.ts'
+import { dockerBridgePrefix } from './nft-match.ts'
 
 const log = createDebug('midonet:gateway')
 

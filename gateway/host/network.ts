@@ -4,7 +4,7 @@
  */
 import type { HostEvent, HostRoute, InterfaceAddress, Link, Links } from '../../datapath/link.ts'
 import { isUplinkName } from './interface.ts'
-import { dockerBridgePrefix } from './nftables.ts'
+import { dockerBridgePrefix } from './nft-match.ts'
 
 /** A snapshot of the host's own network. */
 export interface HostNetwork {

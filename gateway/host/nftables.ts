@@ -7,13 +7,26 @@
  */
 
 import { uplinkWildcards, vethPrefixes, wireGuardInterface } from '../../names/interface-name.ts'
-import { formatIp, parseIp, parseIpv6 } from '../../packet/address.ts'
-import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from '../../topology/cidr.ts'
+import { formatIp } from '../../packet/address.ts'
+import { hostCidr, isIpv6 } from '../../topology/cidr.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
 import { cachedByIdentity } from '../../values/cache.ts'
-import { addTree, type Chains, linesOf, type TreeEntry } from './chain-tree.ts'
+import { addChain, addTree, type Chains, linesOf, type TreeEntry } from './chain-tree.ts'
+import { addClientChains } from './client-nat.ts'
 import type { DesiredPortMapping, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
+import {
+  anyOf,
+  byFamily,
+  comment,
+  newBridges,
+  portKey,
+  portMatch,
+  setOf,
+  sourceIn,
+  sourceKey,
+  sourceMatch,
+} from './nft-match.ts'
 import { findEgressSource } from './source-address.ts'
 import type { Ruleset } from './table.ts'
 
@@ -87,6 +100,7 @@ export function renderRuleset(
   const forward = forwardRules(closed, lookalikes)
   addChain(chains, 'forward', 'type filter hook forward priority filter', forward)
   if (forwardsDns) addDnsChains(chains, closed, lookalikes)
+  addClientChains(chains, { uplinks, portMappings }, closed, lookalikes)
   if (closedSubnets.length > 0) {
     // Containers on Docker's other networks connect to published ports. This runs before the masquerading of
     // those networks, which would use the link address.
@@ -108,15 +122,6 @@ export function renderRuleset(
   addTree(chains, 'egress', sources, sourceMatch)
   for (const part of parts) for (const [name, text] of part.chains) chains.set(name, text)
   return chains
-}
-
-function addChain(
-  chains: Chains,
-  name: string,
-  hook: string | undefined,
-  rules: readonly string[],
-): void {
-  chains.set(name, linesOf([...(hook === undefined ? [] : [`${hook}; policy accept;`]), ...rules]))
 }
 
 /** The trees that lead to a chain of each uplink, with the interface that they match. */
@@ -155,49 +160,6 @@ function addUplinkTree(chains: Chains, tree: UplinkTree, parts: readonly UplinkP
     entries,
     (prefix) => `${uplinkTrees[tree]} "${vethPrefixes.uplink}${prefix}*"`,
   )
-}
-
-/** Returns the key of a port: the first letter of its protocol, and four hexadecimal digits. */
-function portKey({ protocol, hostPort }: DesiredPortMapping): string {
-  return `${protocol[0]}${hostPort.toString(16).padStart(4, '0')}`
-}
-
-function portMatch(prefix: string): string {
-  const protocol = ['tcp', 'udp', 'sctp'].find((name) => name[0] === prefix[0])
-  if (prefix.length === 1) return `meta l4proto ${protocol}`
-  const [low, high] = ['0', 'f'].map((digit) =>
-    Number.parseInt(prefix.slice(1).padEnd(4, digit), 16),
-  )
-  return `${protocol} dport ${low === high ? low : `${low}-${high}`}`
-}
-
-/** Returns the key of a subnet: its IP version, and the hexadecimal digits that all of its addresses share. */
-function sourceKey(subnet: string): string {
-  const address = addressOf(subnet)
-  const digits = isIpv6(subnet)
-    ? `6${parseIpv6(address)?.toString(16).padStart(32, '0')}`
-    : `4${parseIp(address)?.toString(16).padStart(8, '0')}`
-  return digits.slice(0, 1 + (lengthOf(subnet) >> 2))
-}
-
-function sourceMatch(prefix: string): string {
-  const digits = prefix.slice(1)
-  if (digits === '') return `meta nfproto ipv${prefix}`
-  const address =
-    prefix[0] === '4'
-      ? formatIp(Number.parseInt(digits.padEnd(8, '0'), 16))
-      : digits.padEnd(32, '0').replace(/(.{4})(?=.)/g, '$1:')
-  return sourceIn(subnetOf(`${address}/${4 * digits.length}`))
-}
-
-function sourceIn(subnet: string): string {
-  return `${isIpv6(subnet) ? 'ip6' : 'ip'} saddr ${anyOf([subnet])}`
-}
-
-/** Returns a value or an anonymous set, as nft lists it. Every nft can read anonymous sets without data. */
-function anyOf(values: readonly string[]): string {
-  const text = values.map((value) => value.replace(/(\.\d+)\/32$|\/128$/, '$1')).join(', ')
-  return values.length === 1 ? text : `{ ${text} }`
 }
 
 /**
@@ -263,19 +225,6 @@ function portMappingRules(mapping: DesiredPortMapping): readonly string[] {
     ...(address === undefined ? [] : [`${ipv4} ${to} ip to ${address}:${port} ${name}`]),
     ...(address6 === undefined ? [] : [`${ipv6} ${to} ip6 to [${address6}]:${port} ${name}`]),
   ]
-}
-
-/** The name prefix of the bridges that Docker creates for user-defined networks. */
-export const dockerBridgePrefix = 'br-'
-
-function setOf(names: readonly string[]): string {
-  return anyOf(names.map((name) => `"${name}"`))
-}
-
-/** Also matches a bridge that Docker has just created, which is not in `closed` until the next check. */
-function newBridges(match: 'iifname' | 'oifname', lookalikes: readonly string[]): string {
-  const exception = lookalikes.length === 0 ? '' : ` ${match} != ${setOf(lookalikes)}`
-  return `${match} "${dockerBridgePrefix}*"${exception}`
 }
 
 /**
@@ -470,22 +419,4 @@ function localSourceRules(uplink: DesiredUplink): readonly string[] {
     const match = 'fib saddr type local ct status & dnat != dnat'
     return `${others} ${match} ${snatToLink(uplink, family)}`
   })
-}
-
-/** Splits subnets into IPv4 and IPv6, and removes duplicate and nested subnets, which an nftables set rejects. */
-function byFamily(all: readonly string[]): readonly [readonly string[], readonly string[]] {
-  const networks = new Set(all.map(subnetOf))
-  // There may be thousands of subnets, but they have few distinct prefix lengths.
-  const lengths = [...new Set(all.map(lengthOf))]
-  const isInner = (cidr: string): boolean =>
-    lengths.some(
-      (length) => length < lengthOf(cidr) && networks.has(subnetOf(`${addressOf(cidr)}/${length}`)),
-    )
-  const outermost = [...networks].filter((cidr) => !isInner(cidr))
-  return [outermost.filter((cidr) => !isIpv6(cidr)), outermost.filter(isIpv6)]
-}
-
-/** Returns a comment clause, without quotes in the text and within the 128 characters that nft allows. */
-function comment(text: string): string {
-  return `comment "${text.replace(/[^\w .:-]/g, '').slice(0, 120)}"`
 }

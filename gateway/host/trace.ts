@@ -8,9 +8,12 @@
 
 import type { RouteDecision, RouteQuery } from '../../datapath/link.ts'
 import { addressOf, hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
+import { localContainerAddresses } from '../../topology/policy/local-containers.ts'
 import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
+import { hairpinSubnets } from './client-nat.ts'
 import type { DesiredPortMapping, DesiredState, DesiredUplink } from './desired.ts'
-import { dockerBridgePrefix, type HostEnvironment } from './nftables.ts'
+import { dockerBridgePrefix } from './nft-match.ts'
+import type { HostEnvironment } from './nftables.ts'
 import { findEgressSource } from './source-address.ts'
 
 /** The first packet of a connection. The ports are 0 for a protocol without ports. */
@@ -73,7 +76,10 @@ export function traceHost(
   if (uplink !== undefined) {
     if (ingress !== undefined && mapping === undefined)
       return end({ kind: 'drop', rule: 'unpublished-port', egress })
-    const src = sourceIntoUplink(host, uplink, packet, mapping !== undefined)
+    const src =
+      mapping?.judgesClients && ingress !== undefined
+        ? judgedSource(uplink, packet.src, isFromContainer)
+        : sourceIntoUplink(host, uplink, packet, mapping !== undefined)
     return end({ kind: 'uplink', uplink, packet: { ...packet, src } })
   }
   if (from !== undefined && isIsolated(environment, egress))
@@ -130,6 +136,12 @@ function isIsolated({ closed, lookalikes = [] }: HostEnvironment, name: string):
   return (
     closed.includes(name) || (name.startsWith(dockerBridgePrefix) && !lookalikes.includes(name))
   )
+}
+
+/** Returns the source address with which a forwarded packet reaches a server that has an ingress list. */
+function judgedSource(uplink: DesiredUplink, src: string, isFromContainer: boolean): string {
+  const isHidden = isFromContainer || hairpinSubnets(uplink).some((subnet) => isWithin(src, subnet))
+  return isHidden ? localContainerAddresses[isIpv6(src) ? 'ip6' : 'ip'] : src
 }
 
 /** Returns the source address with which a packet enters an uplink. */

@@ -4,7 +4,8 @@
  */
 
 import type { Endpoint, Network, Port, Route, Rule, Uplink } from '../../topology/model.ts'
-import { siblingsOf } from '../../topology/referrers.ts'
+import { judgesClients } from '../../topology/policy/local-containers.ts'
+import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Entry, Reader } from '../../topology/store/store.ts'
 import { isUplinkRoute, uplinkChains } from '../../topology/uplink.ts'
 import { uplinksSharingLink } from './addressing.ts'
@@ -17,6 +18,7 @@ import {
   subnetsOf,
   uplinksOfRouter,
 } from './link.ts'
+import { publishedVips } from './port-mapping.ts'
 import { hasNextHop, routersOverlapping } from './routed-subnet.ts'
 import { routersOfBridge } from './usage.ts'
 
@@ -61,7 +63,8 @@ class Impact {
 
   /** Returns the routers that depend on one version of an object. `isWhole`: it was created or deleted. */
   of({ kind, id, value }: Entry, isWhole: boolean): Routers {
-    if (kind === 'endpoint') return [...this.#ofEndpoint(value), ...this.#ofSiblings(value)]
+    if (kind === 'endpoint')
+      return [...this.#ofEndpoint(value), ...this.#ofSiblings(value), ...this.#ofServer(value)]
     if (kind === 'network') return this.#ofNetwork(value)
     if (kind === 'port') return this.#ofPort(value)
     if (kind === 'route') return this.#ofRoute(value)
@@ -72,6 +75,7 @@ class Impact {
       return [...this.#withTenants(value.router), ...this.#withProvider(value.router)]
     if (kind === 'vip' && value.published !== undefined)
       return this.#withProvider(this.#reader.get('loadBalancer', value.loadBalancer)?.router)
+    if (kind === 'poolMember') return this.#ofPool(value.pool)
     if (kind === 'binding' && value.host === this.#host) return this.#ofBinding(id)
     if (kind === 'vtepBinding') return this.#ofBridge(value.bridge)
     return []
@@ -98,6 +102,21 @@ class Impact {
     if (endpoint.host !== this.#host) return []
     return siblingsOf(this.#reader, endpoint).flatMap((sibling) =>
       sibling.publications.length > 0 ? this.#ofEndpoint(sibling) : [],
+    )
+  }
+
+  /** The source NAT of a published VIP depends on the lists of its members, on all hosts. */
+  #ofServer(endpoint: Endpoint): Routers {
+    const router = this.#reader.get('network', endpoint.network)?.router
+    if (router === undefined || !judgesClients(endpoint)) return []
+    return publishedVips(this.#reader, router).length > 0 ? [router] : []
+  }
+
+  #ofPool(pool: string): Routers {
+    if (!this.#isFirst(`pool ${pool}`)) return []
+    return referrers(this.#reader, 'vip', 'balancerPool', pool).map(
+      ({ published, loadBalancer }) =>
+        published && this.#reader.get('loadBalancer', loadBalancer)?.router,
     )
   }
 

@@ -16,7 +16,7 @@ export const directions: readonly Direction[] = ['ingress', 'egress']
 
 /** The other end of the connections that an entry allows. */
 export type Peer =
-  | { readonly kind: 'any' | 'internet' | 'host' }
+  | { readonly kind: 'any' | 'internet' | 'host' | 'local-containers' }
   /** `network` is undefined for the container's own network. */
   | { readonly kind: 'container'; readonly name: string; readonly network: string | undefined }
   | { readonly kind: 'cidr'; readonly cidr: string }
@@ -223,7 +223,8 @@ function parsePorts(text: string, peer: string, suffix = ''): NonNullable<Policy
 
 /** `rest` is the port and protocol as typed, which suggestions repeat. */
 function parsePeer(text: string, rest: string, direction: Direction): Peer {
-  if (text === 'any' || text === 'internet' || text === 'host') return { kind: text }
+  if (text === 'any' || text === 'internet' || text === 'host' || text === 'local-containers')
+    return { kind: text }
   if (text === 'none') throw new EntryError('none takes no port; write none')
   if (text === '' || text === '*')
     throw new EntryError(`the peer is missing; to allow every peer, write any${rest}`)

@@ -8,6 +8,7 @@
  * host-peers.ts). A chain's id is the hash of its content, so replicas share it. The last port to leave deletes it.
  * In a long list, the DNS names of each port share one rule, because their objects would not fit into a transaction.
  */
+
 import { isDeepStrictEqual } from 'node:util'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../../packet/extract.ts'
 import { addressOf, hostCidr, isWithin } from '../../../topology/cidr.ts'
@@ -32,6 +33,7 @@ import {
 } from '../../../topology/policy/ids.ts'
 import { hasLongList, policyInForce } from '../../../topology/policy/in-force.ts'
 import { entriesOf, hasLists, serviceOf } from '../../../topology/policy/list.ts'
+import { localContainerAddresses } from '../../../topology/policy/local-containers.ts'
 import { hostCidrsOf } from '../../../topology/policy/names.ts'
 import { writtenListsOf } from '../../../topology/policy/stored.ts'
 import { referenceMark, referencesOf } from '../../../topology/references.ts'
@@ -276,6 +278,12 @@ function conditionsOf(
       return [group(dnsGroupId(peer.name))]
     case 'container':
       return [group(peerGroupId(network, peer.name, peer.network))]
+    case 'local-containers':
+      return direction === 'egress'
+        ? []
+        : Object.values(localContainerAddresses).map((address) =>
+            peerWithin(direction, hostCidr(address)),
+          )
     case 'host':
       // As on Docker's bridge, the host also has the gateway's address.
       return [

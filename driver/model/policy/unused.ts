@@ -164,6 +164,10 @@ function reasonOf(peer: Peer, subject: Subject): string | undefined {
   switch (peer.kind) {
     case 'internet':
       return isConfined ? confined : undefined
+    case 'local-containers':
+      return subject.direction === 'egress' && !subject.isCommon
+        ? 'it matches only clients; to reach a published port, write host:PORT'
+        : undefined
     case 'dns': {
       const address = extraHosts?.get(peer.name)
       if (address !== undefined)

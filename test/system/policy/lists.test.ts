@@ -191,8 +191,6 @@ scenario('host is every address of the host, in both directions', async (t) => {
   const app = await engine.address('app', 'red')
   t.regex(await fetchFrom('host', app), /^app sees/)
   t.regex(await fetchFrom('host', '127.0.0.1', 8081), /^app sees/)
-  // Hairpin NAT gives a neighbor the gateway's address, unless the port is published on loopback only.
-  t.is(await fetchFrom('other', hostAddress, 8080), 'app sees 10.1.0.1')
   for (const address of [hostAddress, '10.1.0.1'])
     t.notRegex(await tryFrom('other', address, 8081), /^app sees/)
   const denied = [
@@ -200,6 +198,66 @@ scenario('host is every address of the host, in both directions', async (t) => {
     ...[tryFrom('other', app), tryFrom('outside', hostAddress, 8080)],
   ]
   t.deepEqual(await Promise.all(denied), ['refused', 'refused', 'timeout', 'timeout'])
+})
+
+scenario('through a published port, containers are local-containers and not host', async (t) => {
+  await network('apart', '--subnet', '10.4.0.0/24', '--ipv6', '--subnet', 'fd00:4::/64')
+  await engine.sleeper('routed', 'blue')
+  await engine.sleeper('foreign', 'apart')
+  await engine.sleeper('bridged', 'bridge')
+  await witness('admin', on({ ingress: 'host:80 other:80 10.0.0.0/8:80' }), '-p', '8080:80')
+  await witness('web', on({ ingress: 'local-containers:80' }), '-p', '8081:80')
+  await witness('open', 'red', '-p', '8082:80')
+  const clients = [
+    ...['other', 'routed', 'foreign', 'bridged'].map((name) => [name, hostAddress] as const),
+    ['other', '10.1.0.1'],
+    ['other', 'fd00:1::1'],
+    ['foreign', 'fd00:4::1'],
+  ] as const
+  for (const [name, address] of clients) {
+    const source = address.includes(':') ? 'fd6d:6964:6f::100' : '169.254.0.100'
+    t.is(await fetchFrom(name, address, 8081), `web sees ${source}`, name)
+  }
+  for (const address of [hostAddress, '127.0.0.1', '::1', 'fd00:1::1'])
+    t.regex(await fetchFrom('host', address, 8080), /^admin sees/, address)
+  t.is(await fetchFrom('other', hostAddress, 8082), 'open sees 10.1.0.1')
+  const denied = [
+    ...clients.map(([name, address]) => tryFrom(name, address, 8080)),
+    ...['host', 'outside'].map((name) => tryFrom(name, hostAddress, 8081)),
+    tryFrom('other', await engine.address('web', 'red')),
+  ]
+  t.deepEqual(await Promise.all(denied), Array(denied.length).fill('timeout'))
+  const remedy = /ingress list; through a published port, the client is local-containers:80\b/
+  const lines = async () => (await engine.midonet('flows', '--denied')).stdout.split('\n')
+  for (const client of ['other', 'local-containers'])
+    await eventually(
+      t,
+      async () => (await lines()).some((line) => line.includes(`${client} `) && remedy.test(line)),
+      true,
+    )
+  t.regex((await engine.midonet('trace', 'foreign', `${hostAddress}:8080`)).stdout, remedy)
+})
+
+scenario("the agent's port proxy does not make a container the host", async (t) => {
+  await witness('admin', withPolicy('blue', { ingress: 'host:80' }), '-p', '8080:80')
+  t.regex(await fetchFrom('host', '::1', 8080), /^admin sees/)
+  t.notRegex(await tryFrom('other', 'fd00:1::1', 8080), /^admin sees/)
+})
+
+scenario('in NAT mode, local-containers is not host either', async (t) => {
+  t.teardown(() => shell('ip route del 10.5.0.0/24'))
+  await shell(`ip route add 10.5.0.0/24 via ${outsideAddress}`)
+  await network('hidden', '--subnet', '10.5.0.0/24')
+  await engine.sleeper('neighbor', 'hidden')
+  await witness('admin', withPolicy('hidden', { ingress: 'host:80' }), '-p', '8080:80')
+  await witness('web', withPolicy('hidden', { ingress: 'local-containers:80' }), '-p', '8081:80')
+  t.regex(await fetchFrom('host', hostAddress, 8080), /^admin sees/)
+  for (const client of ['neighbor', 'other']) {
+    t.is(await fetchFrom(client, hostAddress, 8081), 'web sees 169.254.0.100')
+    t.is(await tryFrom(client, hostAddress, 8080), 'timeout')
+  }
+  const { stdout } = await engine.midonet('trace', 'neighbor', `${hostAddress}:8080`)
+  t.regex(stdout, /the client is local-containers:80\b/)
 })
 
 scenario('a published port admits only the clients in the ingress list', async (t) => {
