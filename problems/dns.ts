@@ -27,9 +27,20 @@ export const dnsProblems = {
   'dns-proxy-unreachable': ({ container, server }: { container: string; server: string }) =>
     `container ${container} has no IPv4 address, so it cannot reach the DNS proxy's IPv4 address; ` +
     `create it again with --dns ${server}`,
-  'dns-queries-leak': ({ container, server }: { container: string; server: string }) =>
-    `container ${container} can look up any name despite its egress list, because this version of Docker lets ` +
-    `queries leave an internal network (CVE-2024-29018); create it again with --dns ${server}, or upgrade Docker`,
+  'dns-queries-leak': ({
+    container,
+    server,
+    isMember,
+  }: {
+    container: string
+    server: string
+    isMember?: boolean
+  }) =>
+    isMember
+      ? `container ${container} has started before its security groups restricted egress, so Docker may send ` +
+        `its queries from the host; create it again with --dns ${server}`
+      : `container ${container} can look up any name despite its egress list, because this version of Docker lets ` +
+        `queries leave an internal network (CVE-2024-29018); create it again with --dns ${server}, or upgrade Docker`,
   'dns-address-limit': ({ container, limit }: { container: string; limit: number }) =>
     `container ${container} has open connections to ${limit} resolved addresses, so its lookups of further ` +
     'addresses fail; allow subnets or internet in its egress list instead of names',

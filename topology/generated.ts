@@ -35,6 +35,11 @@ export function memberChains(endpoint: string) {
   return { to: `${endpoint}-to`, from: `${endpoint}-from` } as const
 }
 
+/** Returns whether a chain id is the id of a member's egress chain. */
+export function isMemberEgressChain(chain: string): boolean {
+  return /^[0-9a-f]{64}-from$/.test(chain)
+}
+
 /** Splits the id of a member's chain. A user's chain can have the same form, so the endpoint may not exist. */
 export function parseMemberChain(chain: string) {
   for (const role of ['to', 'from'] as const)

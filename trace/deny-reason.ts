@@ -19,6 +19,7 @@ import { formatPortList } from '../text/port-list.ts'
 import { isHoldChain, isHoldEgressChain, parseMemberChain } from '../topology/generated.ts'
 import type { Condition, Endpoint, Rule } from '../topology/model.ts'
 import type { Direction } from '../topology/policy/entry.ts'
+import { groupsRestrictEgress } from '../topology/policy/groups.ts'
 import { isLocalContainerAddress } from '../topology/policy/local-containers.ts'
 import type { Reader } from '../topology/store/store.ts'
 
@@ -183,11 +184,22 @@ function denyReasonOfRule(reader: Reader, rule: Rule): DenyReason {
       match: condition && matchOf(reader, condition),
     }
   if (condition !== undefined) return { code: 'security-group-source' }
-  const groups = endpoint.securityGroups ?? []
-  if (groups.length === 0) return { code: 'security-group-missing' }
-  const isInbound = parseMemberChain(chain)?.role === 'to'
+  const direction = parseMemberChain(chain)?.role === 'to' ? 'inbound' : 'outbound'
+  return findGroupReason(reader, endpoint, direction) ?? { code: 'security-group-missing' }
+}
+
+/** Returns the denial by an endpoint's security groups, if it has any. Groups that allow all egress are left out. */
+export function findGroupReason(
+  reader: Reader,
+  { securityGroups = [] }: Endpoint,
+  direction: 'inbound' | 'outbound',
+): DenyReason | undefined {
+  if (securityGroups.length === 0) return undefined
+  const isInbound = direction === 'inbound'
+  const strict = securityGroups.filter((name) => !isInbound && groupsRestrictEgress(reader, [name]))
+  const groups = strict.length > 0 ? strict : securityGroups
   const allowed = groups.flatMap((name) => allowedBy(reader, isInbound ? name : `${name}-out`))
-  return { code: 'security-group', groups, direction: isInbound ? 'inbound' : 'outbound', allowed }
+  return { code: 'security-group', groups, direction, allowed }
 }
 
 /** Returns the conditions of the accept rules in a named chain, in order. */

@@ -15,6 +15,7 @@ import { denyingLists, withSecondList } from '../trace/both-lists.ts'
 import {
   type DenyReason,
   findDenyReason,
+  findGroupReason,
   protocolName,
   withIngressEntry,
 } from '../trace/deny-reason.ts'
@@ -114,12 +115,18 @@ async function withBothLists(
 }
 
 /** Describes queries that the DNS proxy has denied. */
-export function describeLookup({ names, recent }: Naming, lookup: DeniedLookup): Description {
+export function describeLookup(
+  { reader, names, recent }: Naming,
+  lookup: DeniedLookup,
+): Description {
   const endpoint = recent?.endpoint(lookup.endpoint)
   const { peer } = lookup
   const cause: DenyReason =
     peer === undefined
-      ? { code: 'policy', direction: 'egress' }
+      ? ((endpoint && findGroupReason(reader, endpoint, 'outbound')) ?? {
+          code: 'policy',
+          direction: 'egress',
+        })
       : { code: 'peer-not-found', name: peer.name, network: peer.network }
   return {
     from: displayName(lookup.endpoint, names),

@@ -18,6 +18,7 @@ import { routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import { SystemCallError } from '../../datapath/linux/syscall.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import type { MemberHealth } from '../../forwarder/health.ts'
+import { acceptsQuery, type UpstreamQuery } from '../../forwarder/observe/dns-query.ts'
 import type { TrafficReport } from '../../forwarder/observe/report.ts'
 import type { RoundTripSettings } from '../../forwarder/observe/round-trip.ts'
 import { TraceError } from '../../forwarder/observe/trace.ts'
@@ -154,6 +155,8 @@ function createMethods(
       forwarder.setResolved(addresses.filter((_, at) => isIdle[at]).flatMap(membersOf), false)
       return isIdle
     },
+    acceptsQueries: (port: string, queries: readonly UpstreamQuery[]) =>
+      queries.map((query) => acceptsQuery(forwarder.topology, port, query)),
     collectGarbage,
     probePaths: () => forwarder.probePaths(),
     trace: (port: string, packet: string) => forwarder.trace(port, packet),

@@ -13,6 +13,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { resolvConf } from '../../topology/policy/dns-proxy.ts'
+import { groupsRestrictEgress } from '../../topology/policy/groups.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { Containers } from '../container/containers.ts'
@@ -20,7 +21,7 @@ import type { Attachment, Container } from '../container/record.ts'
 import { type DaemonDns, readDaemonDns } from '../engine/daemon-dns.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { DriverError } from '../error.ts'
-import { dnsAdvice, filtersLookups } from '../model/policy/dns.ts'
+import { dnsAdvice, filtersLookups, usesProxy } from '../model/policy/dns.ts'
 
 /** The dependencies of `EngineDns`. */
 export interface EngineDnsDependencies {
@@ -98,12 +99,13 @@ export class EngineDns {
 
   /** Rejects a joining container whose queries would leave its internal network. @throws DriverError */
   checkInternal(endpoint: Endpoint, network: Network, container: Container | undefined): void {
-    if (!network.internal || !filtersLookups(endpoint.policy) || !this.leaksQueries()) return
+    const { store } = this.#dependencies
+    if (!network.internal || !filtersLookups(store, endpoint) || !this.leaksQueries()) return
     const servers = container?.config?.dnsServers
     if (container !== undefined && (servers?.length || this.#hasOtherNetwork(container))) return
     const problem =
       `midonet: Docker ${this.#version ?? 'of an unknown version'} lets DNS queries leave an internal ` +
-      'network (CVE-2024-29018), which would bypass the egress list'
+      `network (CVE-2024-29018), which would bypass the ${endpoint.securityGroups ? 'security groups' : 'egress list'}`
     if (container === undefined)
       throw new DriverError('NOT_READY', `${problem}; Docker has not named the container`)
     const unreadable =
@@ -137,26 +139,38 @@ export class EngineDns {
       )
   }
 
-  /** Finds the containers that were admitted without this check, as when they have left their other networks. */
+  /** Finds the containers that were admitted without a check, as when they have left their other networks. */
   async #findLeaks(): Promise<void> {
     const { store, docker, containers } = this.#dependencies
     const confined = (docker.containers ?? []).filter(
       ({ endpoints }) =>
-        endpoints.some(({ id }) => filtersLookups(store.get('endpoint', id)?.policy)) &&
+        endpoints.some(({ id }) => filtersLookups(store, store.get('endpoint', id))) &&
         endpoints.every(({ network }) => store.get('network', network)?.internal === true),
     )
-    const suspects = confined.length > 0 && this.#version && this.leaksQueries() ? confined : []
+    const internal = confined.length > 0 && this.#version && this.leaksQueries() ? confined : []
+    const members = (docker.containers ?? []).filter(({ endpoints }) =>
+      endpoints.some(({ id }) => isUnguardedMember(store, id)),
+    )
+    const suspects = [...internal, ...members]
     await containers.inspections.complete(suspects.map(({ id }) => id))
     this.#leaks.set(
       suspects
         .filter(({ id }) => containers.records.get(id)?.config?.dnsServers.length === 0)
-        .map(({ name }) => ({
+        .map((container) => ({
           code: 'dns-queries-leak',
-          container: name,
+          container: container.name,
           server: dnsProxyAddress,
+          ...(members.includes(container) && { isMember: true }),
         })),
     )
   }
+}
+
+/** A group can begin to restrict egress while its members run, and they cannot get another DNS server. */
+function isUnguardedMember(reader: Reader, id: string): boolean {
+  const endpoint = reader.get('endpoint', id)
+  if (endpoint === undefined || !groupsRestrictEgress(reader, endpoint.securityGroups)) return false
+  return reader.get('network', endpoint.network)?.internal === false && !usesProxy(reader, endpoint)
 }
 
 function mayHaveLoopbackServer(): boolean {

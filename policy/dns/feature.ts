@@ -8,6 +8,7 @@ import { resolvConf } from '../../topology/policy/dns-proxy.ts'
 import { RecentContainers } from '../recent.ts'
 import { type AddressWorker, ResolvedAddresses } from './addresses.ts'
 import type { Lookups } from './lookups.ts'
+import type { JudgeQueries } from './member-servers.ts'
 import { DnsProxy } from './proxy.ts'
 import { UpstreamServers } from './servers.ts'
 import { domainsOf, followResolvConf } from './upstream.ts'
@@ -64,7 +65,20 @@ export function startDnsProxy(
   forwarding.provideResolved(() => addresses.members())
   const recent = new RecentContainers(store, addresses)
   const onNewLink = () => forwarding.handleNewLink()
-  const proxy = new DnsProxy(scope, { store, hostId, links, names, addresses, servers, onNewLink })
+  const judgeQueries: JudgeQueries = async (revision, port, queries) => {
+    await forwarding.settled(revision)
+    return forwarding.call('acceptsQueries', port, queries)
+  }
+  const proxy = new DnsProxy(scope, {
+    store,
+    hostId,
+    links,
+    names,
+    addresses,
+    servers,
+    judgeQueries,
+    onNewLink,
+  })
   scope.watch({
     name: 'dns-clients',
     source: store,

@@ -48,6 +48,7 @@ import {
 } from './addresses.ts'
 import { Listener } from './listener.ts'
 import type { JudgedQuery, Lookups, ResolvedName } from './lookups.ts'
+import { type JudgeQueries, MemberServers } from './member-servers.ts'
 import { buildFailure } from './message.ts'
 import { Resolver, type ResolverDependencies } from './resolver.ts'
 import type { UpstreamServers } from './servers.ts'
@@ -67,6 +68,7 @@ export interface DnsProxyDependencies {
   readonly names: Names
   readonly addresses: ResolvedAddresses
   readonly servers: UpstreamServers
+  readonly judgeQueries: JudgeQueries
   /** Makes the forwarding worker look for the proxy's interface. */
   readonly onNewLink: () => void
 }
@@ -120,7 +122,9 @@ export class DnsProxy implements Lookups {
     const cidrsOf = cachedByIdentity((list: ReturnType<typeof links.addresses>) =>
       list.map(({ cidr }) => cidr),
     )
+    const members = new MemberServers(dependencies.store, dependencies.judgeQueries)
     this.#shared = {
+      judgeOfMember: (id) => members.judgeOf(id, dependencies.servers.of(id)),
       upstreamOf: (id) => dependencies.servers.of(id),
       addresses: { add: (id, name, grants) => this.#add(id, name, grants) },
       localityOf: (address) =>

@@ -28,7 +28,7 @@ import {
   type Transport,
   types,
 } from './message.ts'
-import type { Upstream } from './upstream.ts'
+import type { Server, Upstream } from './upstream.ts'
 
 /** The limits of one container's lookups. */
 export const limits = {
@@ -58,6 +58,10 @@ const listedTypes: ReadonlySet<number> = new Set([
 /** What the resolvers of all containers share. */
 export interface ResolverDependencies {
   upstreamOf(endpoint: string): Pick<Upstream, 'ask' | 'relay'>
+  /** For a member of security groups, returns a function that gives the servers that it may ask. */
+  judgeOfMember(
+    endpoint: string,
+  ): ((transport: Transport) => Promise<readonly Server[]>) | undefined
   readonly addresses: Pick<ResolvedAddresses, 'add'>
   localityOf(address: string): Locality
   report(query: JudgedQuery): void
@@ -119,9 +123,28 @@ export class Resolver {
   async respond(message: Buffer, transport: Transport): Promise<Buffer | undefined> {
     const query = readQuery(message)
     if (query === undefined) return buildFormatError(message)
+    const judge = this.#dependencies.judgeOfMember(this.#endpoint)
+    if (judge === undefined) return this.#answer(message, query, transport)
+    if (this.isBusy) return buildEmptyResponse(query, rcodes.servFail)
+    this.#inFlight++
+    // The supervisor reports a failed worker. Without a verdict, no query may leave.
+    const servers = await judge(transport).catch(() => undefined)
+    this.#inFlight--
+    if (servers === undefined) return buildEmptyResponse(query, rcodes.servFail)
+    return this.#answer(message, query, transport, servers)
+  }
+
+  /** `servers` are those that a member may ask. A member has no list. */
+  async #answer(
+    message: Buffer,
+    query: DnsQuery,
+    transport: Transport,
+    servers?: readonly Server[],
+  ): Promise<Buffer> {
     const { name, type } = query
     const patterns = this.#patternsOf(name)
-    const verdict = patterns.length > 0 ? 'allowed' : this.#otherwise
+    const otherwise = servers?.length === 0 ? 'denied' : this.#otherwise
+    const verdict = patterns.length > 0 ? 'allowed' : otherwise
     const isIncidental =
       patterns.length === 0 && type === types.ptr && /\.(in-addr|ip6)\.arpa$/.test(name)
     this.#dependencies.report({
@@ -137,7 +160,7 @@ export class Resolver {
     try {
       const upstream = this.#dependencies.upstreamOf(this.#endpoint)
       const answer = await (this.#isTransparent
-        ? upstream.relay(message, transport)
+        ? upstream.relay(message, transport, servers)
         : upstream.ask(name, type, query))
       if (answer === undefined || !(await this.#open(name, patterns, answer)))
         return buildEmptyResponse(query, rcodes.servFail)
@@ -150,7 +173,8 @@ export class Resolver {
 
   /** Returns the response code for a query that must not reach the upstream servers. */
   #localRcodeOf(query: DnsQuery, verdict: JudgedQuery['verdict']): number | undefined {
-    if (this.#isTransparent) return isRelayable(query) ? undefined : rcodes.notImp
+    if (this.#isTransparent && verdict !== 'denied')
+      return isRelayable(query) ? undefined : rcodes.notImp
     if (query.ednsVersion > 0) return rcodes.badVers
     // musl stops searching at REFUSED, and Docker's resolver turns it into SERVFAIL.
     if (verdict === 'denied') return rcodes.nxDomain

@@ -132,12 +132,20 @@ export class Upstream {
    * Like `ask`, but sends a client's query over the client's transport, and changes only its id. The answer may be
    * truncated, or the first error if all servers fail, because it is the client that decides how to continue.
    */
-  relay(query: Buffer, transport: Transport): Promise<Answer | undefined> {
-    return this.#exchange((id) => withId(query, id), transport)
+  relay(
+    query: Buffer,
+    transport: Transport,
+    servers?: readonly Server[],
+  ): Promise<Answer | undefined> {
+    return this.#exchange((id) => withId(query, id), transport, servers)
   }
 
-  #exchange(build: QueryBuilder, relayed?: Transport): Promise<Answer | undefined> {
-    const attempts = this.servers().map(
+  #exchange(
+    build: QueryBuilder,
+    relayed?: Transport,
+    servers = this.servers(),
+  ): Promise<Answer | undefined> {
+    const attempts = servers.map(
       (server): Attempt => ({
         server,
         isSilent: this.#silencesOf(server) >= limits.silences,

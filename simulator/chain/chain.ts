@@ -2,6 +2,9 @@
  * Chain evaluation. The first matching rule applies, and a packet that reaches the end is accepted. A jump
  * evaluates another chain and then continues, unless that chain returns a verdict. A jump to a chain that is
  * already running is skipped, which prevents loops.
+ *
+ * The egress chain of a member is the exception: it jumps to all of its security groups, so that their order does
+ * not matter. Any group can deny a packet, and the chain's own final drop applies only if none has accepted it.
  */
 
 import type { RuleIndex, VirtualChain, VirtualRule } from '../device/device.ts'
@@ -34,6 +37,7 @@ type Result = ChainVerdict | 'return' | undefined
 export function runChain(sim: Simulation, chain: VirtualChain): ChainVerdict {
   sim.context.hasObserver = false
   sim.context.hasEnforcer = false
+  sim.context.isAcceptedByGroup = false
   const result = runRules(sim, chain, 0)
   return result === undefined || result === 'return' ? 'accept' : result
 }
@@ -98,6 +102,8 @@ function runRule(sim: Simulation, chain: VirtualChain, rule: VirtualRule, depth:
     sim.drop('rule-limit')
     return 'drop'
   }
+  if (chain.asksAllGroups && sim.context.isAcceptedByGroup && rule.action.kind === 'drop')
+    return 'accept'
   if (!matchesCondition(sim, rule) && (sim.context.plan !== undefined || !isFollowing(sim, rule)))
     return undefined
   const { action } = rule
@@ -120,7 +126,10 @@ function runRule(sim: Simulation, chain: VirtualChain, rule: VirtualRule, depth:
       if (depth === 0 && result === undefined)
         if (action.chain.observes) sim.context.hasObserver = true
         else sim.context.hasEnforcer = true
-      return result === 'return' ? undefined : result
+      if (result !== 'accept' || !chain.asksAllGroups)
+        return result === 'return' ? undefined : result
+      sim.context.isAcceptedByGroup = true
+      return undefined
     }
     case 'redirect':
       return redirect(sim, action)

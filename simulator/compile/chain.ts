@@ -2,6 +2,7 @@
  * Compilation of chains, rules and address groups. Rules are sorted, and long chains are indexed. Devices
  * hold a stable reference to a chain, whose rules are updated in place.
  */
+import { isMemberEgressChain } from '../../topology/generated.ts'
 import type { Chain, Rule } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { VirtualChain, VirtualPort } from '../device/device.ts'
@@ -39,6 +40,7 @@ export class Policies {
       index: undefined,
       isRunning: false,
       observes: false,
+      asksAllGroups: isMemberEgressChain(id),
       revision: this.#revision,
       summary: undefined,
     }

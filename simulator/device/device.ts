@@ -348,6 +348,8 @@ export interface VirtualChain {
   rules: readonly VirtualRule[]
   /** Whether the chain is in observe mode: traffic that it would deny is reported and passes. */
   observes: boolean
+  /** Whether this is the egress chain of a member, in which one group's accept does not override another's deny. */
+  readonly asksAllGroups: boolean
   /** The index of a long chain. */
   index: RuleIndex | undefined
   /** Whether the chain is being evaluated. A jump back to it is skipped. */

@@ -107,6 +107,8 @@ export class ChainContext {
   hasObserver = false
   /** The same for a chain that is not in observe mode. */
   hasEnforcer = false
+  /** Whether one of a member's groups has accepted the packet. A later group may still deny it. */
+  isAcceptedByGroup = false
   readonly #frames: Frame[] = Array.from({ length: limits.devices + 2 }, createFrame)
   frame: Frame = this.#frames[0] ?? createFrame()
   /** The header as it entered the zone. */

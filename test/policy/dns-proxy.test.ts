@@ -44,6 +44,7 @@ async function start(t: ExecutionContext, list: string, observes = false) {
   }
   const servers = new Upstream(() => [{ address: '127.0.0.1', port }])
   const world = {
+    judgeOfMember: () => undefined,
     upstreamOf: () => servers,
     addresses: { add },
     localityOf: (address: string) =>

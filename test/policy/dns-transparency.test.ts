@@ -16,6 +16,7 @@ async function start(t: ExecutionContext) {
   const upstream = new Upstream(() => [{ address: '127.0.0.1', port }])
   const recorded = new Set<string>()
   const dependencies: ResolverDependencies = {
+    judgeOfMember: () => undefined,
     upstreamOf: () => upstream,
     addresses: {
       add(_, name) {

@@ -1,10 +1,12 @@
 /**
- * The DNS server that a Docker container with an egress list must use. Docker's resolver forwards queries for the
+ * The DNS server that a Docker container with restricted egress must use. Docker's resolver forwards queries for the
  * host's servers from the host's network namespace, where no policy applies and no address can be learned.
  */
+
 import { policyOptionNames } from '../../../names/option-names.ts'
 import type { Endpoint, Network } from '../../../topology/model.ts'
 import { dnsProxyAddressFor } from '../../../topology/policy/dns-proxy.ts'
+import { groupsRestrictEgress } from '../../../topology/policy/groups.ts'
 import { dnsProxyAddress, dnsProxyAddress6, type Policy } from '../../../topology/policy/list.ts'
 import { siblingsOf } from '../../../topology/referrers.ts'
 import type { Reader } from '../../../topology/store/store.ts'
@@ -16,9 +18,15 @@ export function needsDnsProxy(policy: Policy | undefined): boolean {
   return restrictsEgress(policy) || policy?.observes === true
 }
 
-/** Returns whether a policy denies lookups. */
-export function filtersLookups(policy: Policy | undefined): boolean {
-  return restrictsEgress(policy) && policy?.observes !== true
+/** Returns whether an endpoint's egress list or security groups may deny lookups. */
+export function filtersLookups(reader: Reader, endpoint: Endpoint | undefined): boolean {
+  if (groupsRestrictEgress(reader, endpoint?.securityGroups)) return true
+  return restrictsEgress(endpoint?.policy) && endpoint?.policy?.observes !== true
+}
+
+/** Returns whether a container uses the proxy. Docker omits its DNS servers once one network has published its ports. */
+export function usesProxy(reader: Reader, endpoint: Endpoint): boolean {
+  return [endpoint, ...siblingsOf(reader, endpoint)].some(({ usesDnsProxy }) => usesDnsProxy)
 }
 
 /** Returns whether a container's first DNS server is the proxy. Its IPv4 address may be that of another network. */
@@ -49,14 +57,10 @@ export function checkDnsServer(
   network: Network,
   client?: DnsClient,
 ): void {
-  if (network.internal || bypassesGroups(network) || !needsDnsProxy(endpoint.policy)) return
-  // Docker omits the DNS servers if another network of the container has already published its ports.
-  if (
-    [endpoint, ...siblingsOf(reader, endpoint)].some(
-      (attachment) => attachment.usesDnsProxy === true,
-    )
-  )
-    return
+  if (network.internal || bypassesGroups(network) || usesProxy(reader, endpoint)) return
+  // Docker asks a container's own servers from the container's namespace, where the rules apply.
+  if (!client?.config?.dnsServers.length) checkGroups(reader, endpoint)
+  if (!needsDnsProxy(endpoint.policy)) return
   const option = restrictsEgress(endpoint.policy)
     ? policyOptionNames.egress
     : policyOptionNames.observe
@@ -69,6 +73,17 @@ export function checkDnsServer(
     'INVALID_OPTION',
     `midonet: ${option} requires MidoNet's DNS proxy as the container's first DNS server; ` +
       (orderAdvice(endpoint, client) ?? `${dnsAdvice(endpoint)}${forAll}`),
+  )
+}
+
+function checkGroups(reader: Reader, endpoint: Endpoint): void {
+  const { securityGroups = [] } = endpoint
+  if (!groupsRestrictEgress(reader, securityGroups)) return
+  const names = securityGroups.filter((group) => groupsRestrictEgress(reader, [group]))
+  throw new DriverError(
+    'INVALID_OPTION',
+    `midonet: security group ${names.join(' and ')} restricts egress, but Docker's resolver would send the ` +
+      `container's queries from the host, where no rule applies; ${dnsAdvice(endpoint)}`,
   )
 }
 

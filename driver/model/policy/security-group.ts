@@ -7,7 +7,8 @@
  *   address group NAME  the addresses of the members, for use in other groups' rules
  *
  * Each member's port has two chains. They accept ARP, neighbour discovery and replies, jump to the chains of
- * the groups, and drop the rest. Source addresses are validated earlier, in simulator/port/port-security.ts.
+ * the groups, and drop the rest. For egress, the deny of any group wins (simulator/chain/chain.ts). Source addresses
+ * are validated earlier, in simulator/port/port-security.ts.
  */
 
 import { isDeepStrictEqual } from 'node:util'

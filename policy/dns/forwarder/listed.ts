@@ -120,7 +120,7 @@ export class ListedAddresses {
   async #find(): Promise<readonly Searched[]> {
     const { store, hostId, docker } = this.#core
     const found = referrers(store, 'endpoint', 'host', hostId)
-      .filter(({ policy }) => filtersLookups(policy))
+      .filter((endpoint) => filtersLookups(store, endpoint))
       .map((endpoint) => ({ endpoint, inside: this.#readNamespace(endpoint) }))
     const hidden = hiddenAmong(found)
     // The last listing may lack a network that has just been connected.

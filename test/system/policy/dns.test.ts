@@ -22,7 +22,7 @@ import {
   openSocket,
   setResolvers,
 } from '../../lab/dns-upstream.ts'
-import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
+import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { timers } from '../../lab/timers.ts'
 import { variedQueries, variedResponse } from '../../lab/traffic/dns-variety.ts'
 import { assertEchoes, Sockets } from '../../lab/traffic/sockets.ts'
@@ -128,6 +128,72 @@ test.serial('a lookup opens its addresses, for that container only', async (t) =
   t.deepEqual(await app.ask('other'), answer(await engine.address('other', 'net')))
   await eventually(t, async () => (await engine.status()).problems, [])
 })
+
+/** Runs commands of the topology's command line. */
+async function cli(...commands: string[]): Promise<void> {
+  const { code, stderr } = await engine.midonet('cli', ...commands.flatMap((line) => ['-e', line]))
+  if (code !== 0) throw new Error(stderr)
+}
+
+const inGroups = (groups: string) => ['--label', `org.midonet.security-groups=${groups}`]
+
+if (isLong)
+  test.serial('the group offline stops connections and queries, in any order', async (t) => {
+    await start()
+    await cli(
+      ...['web', 'mail', 'offline', 'mail-out', 'offline-out'].map(
+        (name) => `chain create name ${name}`,
+      ),
+      'chain mail-out add rule proto tcp dst-port 443 type accept',
+      'chain offline-out add rule dst 10.1.0.0/24 type accept',
+      'chain offline-out add rule type drop',
+    )
+    const neighbor = await container('neighbor', '')
+    await neighbor.sockets.serve(443)
+    for (const groups of ['offline', 'web,offline', 'offline,web', 'mail,offline']) {
+      const name = groups.replace(',', '-')
+      const member = await container(name, '', ...inGroups(groups))
+      t.true(await member.isDenied('44.1.0.1'), groups)
+      t.true(await member.reaches(await engine.address('neighbor', 'net')), groups)
+      for (const transport of ['udp', 'tcp'] as const)
+        t.deepEqual(await member.ask(`${name}.example.com`, { transport }), noSuchName)
+      t.false(upstream.names.includes(`${name}.example.com`))
+    }
+    const denials = async () => (await engine.midonet('flows', '--denied')).stdout
+    await eventually(t, denials, /web-offline\.example\.com.* security group offline allows /)
+    const open = await container('open', '', ...inGroups('mail,web'))
+    t.deepEqual(await open.ask('api.example.com'), answer('44.1.0.1'))
+    t.true(await open.reaches('44.1.0.1'))
+    const flags = ['--rm', '--network', 'net', ...inGroups('web,offline')]
+    const { stderr } = await engine.docker('run', ...flags, image, 'true')
+    t.regex(stderr, /security group offline restricts egress, .* add "dns: 169\.254\.0\.53"/)
+    t.is((await engine.docker('run', ...flags, '--dns', outsideAddress, image, 'true')).code, 0)
+  })
+
+if (isLong)
+  test.serial("a member's queries go only to the servers that its rules allow", async (t) => {
+    await start()
+    await cli(
+      'chain create name dns',
+      'chain create name dns-out',
+      'chain dns-out add rule type accept',
+    )
+    const member = await container('member', '', ...inGroups('dns'))
+    const direct = await container('direct', '', '--dns', outsideAddress, ...inGroups('dns'))
+    await engine.sleeper('early', 'net', ...inGroups('dns'))
+    t.deepEqual(await member.ask('api.example.com'), answer('44.1.0.1'))
+    await cli(
+      'chain dns-out add rule pos 1 type drop',
+      `chain dns-out add rule pos 1 dst ${outsideAddress}/32 proto udp dst-port 53 type accept`,
+    )
+    t.deepEqual(await member.ask('api.example.com'), noSuchName)
+    t.deepEqual(await direct.ask('api.example.com'), answer('44.1.0.1'))
+    t.deepEqual(await direct.askProxy('api.example.com', { transport: 'tcp' }), noSuchName)
+    const problems = async () => (await engine.status()).problems.join('\n')
+    await eventually(t, problems, /container early has started before its security groups/)
+    await engine.mustDocker('rm', '-f', 'early')
+    await eventually(t, codes, [])
+  })
 
 if (isLong)
   test.serial('a resolved address stays open when its container changes networks', async (t) => {

@@ -228,13 +228,8 @@ scenario('through a published port, containers are local-containers and not host
   ]
   t.deepEqual(await Promise.all(denied), Array(denied.length).fill('timeout'))
   const remedy = /ingress list; through a published port, the client is local-containers:80\b/
-  const lines = async () => (await engine.midonet('flows', '--denied')).stdout.split('\n')
-  for (const client of ['other', 'local-containers'])
-    await eventually(
-      t,
-      async () => (await lines()).some((line) => line.includes(`${client} `) && remedy.test(line)),
-      true,
-    )
+  const denials = async () => (await engine.midonet('flows', '--denied')).stdout
+  await eventually(t, denials, new RegExp(`\\bforeign .*${remedy.source}`))
   t.regex((await engine.midonet('trace', 'foreign', `${hostAddress}:8080`)).stdout, remedy)
 })
 
@@ -245,9 +240,10 @@ scenario("the agent's port proxy does not make a container the host", async (t) 
 })
 
 scenario('in NAT mode, local-containers is not host either', async (t) => {
-  t.teardown(() => shell('ip route del 10.5.0.0/24'))
-  await shell(`ip route add 10.5.0.0/24 via ${outsideAddress}`)
-  await network('hidden', '--subnet', '10.5.0.0/24')
+  for (const name of ['twin', 'hidden']) {
+    const ipam = ['--ipam-driver', 'midonet', '--ipam-opt', `org.midonet.space=${name}`]
+    await network(name, ...ipam, '--subnet', '10.5.0.0/24')
+  }
   await engine.sleeper('neighbor', 'hidden')
   await witness('admin', withPolicy('hidden', { ingress: 'host:80' }), '-p', '8080:80')
   await witness('web', withPolicy('hidden', { ingress: 'local-containers:80' }), '-p', '8081:80')
