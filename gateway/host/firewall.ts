@@ -20,6 +20,7 @@ import {
   findNonForwarding,
   readForwardChains,
 } from './forward/foreign.ts'
+import { guardScript, hasGuard, writeGuard } from './forward-guard.ts'
 import {
   bridgesInNftables,
   closedInterfaces,
@@ -27,6 +28,7 @@ import {
   enableForwarding,
   type Family,
   type FilterTable,
+  isDockerBridgeName,
   isForwardingOff,
   listFilters,
   openForward,
@@ -46,6 +48,8 @@ export class Firewalls {
   #opened: readonly Family[] | undefined
   /** The families whose DROP policy MidoNet may have set. They need its exceptions even without uplinks. */
   #owned: readonly Family[] = [4, 6]
+  /** The families that have the table of forward-guard.ts, each with its script if the table is known to match it. */
+  readonly #guards = new Map<Family, string | undefined>()
   #tables: ReadonlyMap<Family, readonly FilterTable[]> = new Map()
   /** The interfaces of the networks that other software isolates from external traffic. */
   #closed: readonly string[] = []
@@ -138,19 +142,42 @@ export class Firewalls {
       ...this.#withDns(families),
       ...(this.#opened ?? []),
       ...this.#owned,
+      ...this.#guards.keys(),
       ...((inner ?? this.#admitted) ? [4 as const] : []),
     ])) {
       const isUsed = families.includes(family)
-      if (isUsed && (await enableForwarding(this.#run, this.#settings, family, names)))
+      await this.#inspectGuard(family)
+      const guard = () => this.#guard(family)
+      if (isUsed && (await enableForwarding(this.#run, this.#settings, family, guard, names)))
         notes.push(`IPv${family} forwarding enabled`)
       found.set(family, await listFilters(this.#run, this.#settings, family))
     }
     this.#tables = found
     this.#owned = [...found].flatMap(([family, tables]) => (ownsPolicy(tables) ? family : []))
     // With Docker's nftables backend, only its map shows a bridge with a custom name.
-    const mapped = this.#forwardsDns ? await bridgesInNftables(this.#run, 4, true) : []
+    const mapped =
+      this.#forwardsDns || this.#guards.size > 0 ? await bridgesInNftables(this.#run, 4, true) : []
     this.#closed = [...new Set([...closedInterfaces([...found.values()].flat()), ...mapped])]
     return notes
+  }
+
+  /** Adopts the table of an earlier agent, and notices when a reload of the host's ruleset has removed it. */
+  async #inspectGuard(family: Family): Promise<void> {
+    const isKnown = this.#guards.has(family)
+    if (!isKnown && this.#opened !== undefined) return
+    if ((await hasGuard(this.#run, family)) !== isKnown) this.#guards.set(family, undefined)
+  }
+
+  async #guard(family: Family): Promise<void> {
+    const known = this.#environment?.value
+    // Before the first check, any interface that is named like Docker's bridges may be one of the LAN.
+    const names = known ? [] : this.#links.list().map(({ name }) => name)
+    const lookalikes = names.filter(
+      (name) => name.startsWith(dockerBridgePrefix) && !isDockerBridgeName(name),
+    )
+    const script = guardScript(family, known ?? { closed: [], lookalikes, lan: [] })
+    if (script !== this.#guards.get(family)) await writeGuard(this.#run, script)
+    this.#guards.set(family, script)
   }
 
   /** Allows uplink traffic through the firewalls that `inspect` found to block it. Returns the changes. */
@@ -160,6 +187,7 @@ export class Firewalls {
       this.#problem = undefined
     }
     const notes: string[] = []
+    for (const family of this.#guards.keys()) await this.#guard(family)
     const hasLookalikes = (this.#environment?.value.lookalikes?.length ?? 0) > 0
     for (const [family, tables] of this.#tables) {
       const users = { hasUplinks: families.includes(family), closed: this.#closed, hasLookalikes }

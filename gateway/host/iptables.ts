@@ -8,10 +8,12 @@
  * The kernel has legacy and nftables variants of these tables, and a packet must pass both. Docker may use a
  * different variant than `iptables` does, especially when the agent runs in a container.
  */
+
 import createDebug from 'debug'
 import { uplinkWildcards, wireGuardInterface } from '../../names/interface-name.ts'
 import { GatewayError } from '../error.ts'
 import { type KernelSettings, type Run, runToResult } from './exec.ts'
+import { guardTable, hasGuard } from './forward-guard.ts'
 import { families, listTable, tokenize } from './iptables-listing.ts'
 import type { HostNetwork } from './network.ts'
 import { dockerBridgePrefix } from './nft-match.ts'
@@ -172,12 +174,13 @@ export function isForwardingOff(settings: KernelSettings, family: Family): boole
 
 /**
  * Enables forwarding and returns whether it was off. Like Docker, this first sets the FORWARD policy to DROP.
- * Otherwise the host would become a router for its neighbours.
+ * Otherwise the host would become a router for its neighbours. If iptables cannot, `guard` must do the same or throw.
  */
 export async function enableForwarding(
   run: Run,
   settings: KernelSettings,
   family: Family,
+  guard: () => Promise<void>,
   interfaces: readonly string[] = [],
 ): Promise<boolean> {
   const { command, forwarding } = families[family]
@@ -186,7 +189,8 @@ export async function enableForwarding(
   const { code } = await runToResult(run, command, ['-w', '5', '-P', 'FORWARD', 'DROP'])
   const mark = ['-A', 'FORWARD', '-m', 'comment', '--comment', policyComment]
   if (code === 0) await runToResult(run, command, ['-w', '5', ...mark])
-  log('IPv%d forwarding enabled, policy %s', family, code === 0 ? 'DROP' : 'unchanged')
+  else await guard()
+  log('IPv%d forwarding enabled, guarded by %s', family, code === 0 ? command : 'nft')
   settings.write(forwarding, '1')
   return true
 }
@@ -299,8 +303,13 @@ export async function closeForward(run: Run, settings: KernelSettings): Promise<
     for (const table of tables)
       for (const rule of managedRules(table, 'FORWARD'))
         if (isForUplinks(rule) || !ownsPolicy([table])) await change(run, table, '-D', rule)
-    if (!ownsPolicy(tables)) continue
     const { command, forwarding } = families[family]
+    if (await hasGuard(run, family))
+      left.push(
+        `IPv${family} forwarding stays on until the next boot, with a table that confines it to containers; if ` +
+          `nothing else needs forwarding, run: sysctl -w ${forwarding}=0 && nft delete table ${guardTable(family)}`,
+      )
+    if (!ownsPolicy(tables)) continue
     left.push(
       `IPv${family} forwarding stays on until the next boot, with the FORWARD policy DROP and its exceptions ` +
         `for Docker's bridges; if nothing else needs forwarding, run: sysctl -w ${forwarding}=0 && ` +

@@ -211,10 +211,11 @@ export class FakeHost {
   }
 
   #nft(args: readonly string[], input: string): CommandResult {
+    if (input.includes(' midonet-forward')) return { code: 0, stdout: '', stderr: '' }
     if (args.includes('-f')) return this.#load(input)
     if (!args.includes('list')) return { code: 0, stdout: '', stderr: '' }
     if (args.includes('-j')) return this.jsonListing
-    if (args.includes('firewalld'))
+    if (args.includes('firewalld') || args.includes('midonet-forward'))
       return { code: 1, stdout: '', stderr: 'Error: No such file or directory' }
     if (args.includes('docker-bridges')) {
       const elements = this.dockerBridges.map((name) => `"${name}" : jump in__${name}`)

@@ -5,6 +5,7 @@ import { removeAll } from '../../gateway/gateway.ts'
 import type { Run } from '../../gateway/host/exec.ts'
 import { closeFirewalld } from '../../gateway/host/firewalld.ts'
 import { readForwardChains } from '../../gateway/host/forward/foreign.ts'
+import { writeGuard } from '../../gateway/host/forward-guard.ts'
 import {
   bridgesInNftables,
   closedInterfaces,
@@ -39,7 +40,13 @@ test('a failed command is not taken for a missing table', async (t) => {
   await t.throwsAsync(listTable(run, 'iptables'), expected)
   await t.throwsAsync(bridgesInNftables(run, 4, false), expected)
   await t.throwsAsync(closeFirewalld(run), expected)
-  await t.throwsAsync(enableForwarding(run, host.settings, 4), expected)
+  await t.throwsAsync(
+    enableForwarding(run, host.settings, 4, async () => {}),
+    expected,
+  )
+  const missing: Run = async () => ({ code: undefined, stdout: '', stderr: '' })
+  const unguarded = enableForwarding(missing, host.settings, 4, () => writeGuard(missing, ''))
+  await t.throwsAsync(unguarded, { message: /apt-get install nftables/ })
   t.is(host.kernel.get('net/ipv4/ip_forward'), '0', 'the host has not become an open router')
 })
 
