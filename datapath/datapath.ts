@@ -289,6 +289,8 @@ export interface SensorPoint {
 
 /** The datapath's record of unicast IP traffic, whether it is forwarded or not. It ignores packets without a point. */
 export interface Sensor {
+  /** The vports to which the sensor could not be attached, so that their traffic is missing. */
+  readonly unsensed?: ReadonlySet<number> | undefined
   /** Adds or replaces a point, and returns its id. @throws DatapathError `ENOSPC` */
   setPoint(selector: PointSelector, point: SensorPoint): string
   removePoint(id: string): void

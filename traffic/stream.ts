@@ -80,7 +80,12 @@ export class TrafficStream extends Emitter<TrafficEvents> {
     // The new worker uses the ids again.
     if (isRestarted) this.#inspected.clear()
     return [
-      ...losses.map((loss): Gap => ({ ...loss, reason: 'overload' })),
+      ...losses.map(
+        ({ isUnsensed, ...loss }): Gap => ({
+          ...loss,
+          reason: isUnsensed ? 'no-sensor' : 'overload',
+        }),
+      ),
       ...(isRestarted ? [gapOfAll('agent-down')] : []),
       ...(hasSensor ? [] : [gapOfAll('no-sensor')]),
     ]

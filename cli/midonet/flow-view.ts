@@ -30,7 +30,7 @@ const seenMax = 20_000
 
 const gapTexts: Readonly<Record<string, string>> = {
   overload: 'they had too many different addresses and ports',
-  'no-sensor': 'the kernel cannot run eBPF programs',
+  'no-sensor': 'the kernel cannot run or attach eBPF programs',
   'agent-failed': 'the agent failed to handle them; see its log',
 }
 

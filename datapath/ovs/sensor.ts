@@ -20,8 +20,8 @@ const directions: readonly Direction[] = ['egress', 'ingress']
 /** A loaded sensor. */
 export interface SensorFilter {
   readonly maps: SensorMaps
-  /** Attaches the sensor to an interface. A failure only leaves its traffic unrecorded. */
-  attach(index: number): void
+  /** Attaches the sensor to an interface. Returns false if its traffic stays unrecorded. */
+  attach(index: number): boolean
   close(): void
 }
 
@@ -86,15 +86,17 @@ function tryAttach(
   links: NetlinkSocket,
   index: number,
   programs: ReadonlyMap<Direction, number>,
-): void {
+): boolean {
   try {
     for (const [direction, fd] of programs) attachFilter(links, index, direction, filterName, fd)
+    return true
   } catch (error) {
     if (!(error instanceof DatapathError)) throw error
     // The interface of a short-lived container may have gone already.
-    if (error.code !== 'ENODEV')
-      console.error(
-        `midonet: warning: allowed traffic from interface ${index} is not recorded: ${error.message}`,
-      )
+    if (error.code === 'ENODEV') return true
+    console.error(
+      `midonet: warning: allowed traffic from interface ${index} is not recorded: ${error.message}`,
+    )
+    return false
   }
 }

@@ -44,6 +44,8 @@ export class VportTable {
   /** Receives the upcalls that belong to no vport. While it is open, no other agent can start. */
   readonly #own: number
   readonly #filter: SensorFilter | undefined
+  /** The vports to which the sensor could not be attached. */
+  readonly #unsensed = new Set<number>()
   readonly sensor: Sensor | undefined
 
   /** @throws DatapathError `EBUSY` */
@@ -60,6 +62,7 @@ export class VportTable {
       new SensorReader(this.#filter.maps, {
         vportOf: (index) => this.#numbers.get(index) ?? 0,
         indexOf: (vport) => this.#ports.get(vport)?.ifindex ?? 0,
+        unsensed: this.#unsensed,
       })
     // Recirculated packets that the agent has generated have vport 0.
     module.directVport(0, this.#ownId)
@@ -67,7 +70,7 @@ export class VportTable {
       const fd = this.#openSocket(number)
       module.directVport(number, this.#ownId | number)
       this.#remember({ vport: { number, name: interfaceName }, type, ifindex, fd })
-      if (type === vportNetdev) this.#filter?.attach(ifindex)
+      if (type === vportNetdev) this.#sense(number, ifindex)
     }
     this.#monitor.watch((events) => {
       for (const event of events)
@@ -88,7 +91,7 @@ export class VportTable {
     disableIpv6(name)
     const port = this.#take(name, index)
     this.#remember(port)
-    this.#filter?.attach(index)
+    this.#sense(port.vport.number, index)
     this.#raise(index)
     return port.vport
   }
@@ -153,6 +156,10 @@ export class VportTable {
     this.#links.close()
   }
 
+  #sense(number: number, index: number): void {
+    if (this.#filter?.attach(index) === false) this.#unsensed.add(number)
+  }
+
   #remember(port: Port): void {
     this.#ports.set(port.vport.number, port)
     this.#numbers.set(port.ifindex, port.vport.number)
@@ -162,6 +169,7 @@ export class VportTable {
   #forget({ vport, ifindex, fd }: Port): void {
     this.#ports.delete(vport.number)
     this.#numbers.delete(ifindex)
+    this.#unsensed.delete(vport.number)
     this.#list = undefined
     this.#receiver.overrunsBySocket.delete(fd)
     close(fd)

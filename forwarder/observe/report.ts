@@ -38,6 +38,8 @@ export interface Loss {
   readonly port: string
   /** `sent` and `received` are about the connections that the port has opened or accepted. */
   readonly of: 'sent' | 'received' | 'denials'
+  /** Set if the port has no sensor. Otherwise the cause is an overload. */
+  readonly isUnsensed?: true
 }
 
 /** Everything that has happened since the last report. */

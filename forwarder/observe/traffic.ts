@@ -100,6 +100,8 @@ export class Traffic {
   /** The removed endpoints whose entries still exist, oldest first, with the time of their removal. */
   readonly #departed = new Map<string, number>()
   readonly #losses = new Map<string, Loss>()
+  /** The vports without a sensor whose loss was noted. */
+  readonly #unsensed = new Set<number>()
   readonly #overQuota = new Offenders<string>()
   #reports: Forwarded[] = []
   #nextId = 0
@@ -207,6 +209,7 @@ export class Traffic {
   catchUpWith(ports: ReadonlySet<string>, steps = 1): boolean {
     const { sensor, denials, now } = this.#dependencies
     if (sensor !== undefined) {
+      this.#noteUnsensed(sensor, true)
       this.#readChanged(sensor, sensor.capacity.changed + 1)
       for (const id of this.#muted.keys())
         if (contains(ports, this.#known.get(id)?.from)) this.#read(sensor.read(id))
@@ -230,6 +233,19 @@ export class Traffic {
     this.#losses.set(`${of} ${port}`, { port, of })
   }
 
+  /** Notes the ports that have no sensor. Their loss lasts, so it is repeated only `forQuery`. */
+  #noteUnsensed({ unsensed }: Sensor, forQuery: boolean): void {
+    if (unsensed === undefined) return
+    for (const vport of this.#unsensed)
+      if (forQuery || !unsensed.has(vport)) this.#unsensed.delete(vport)
+    if (unsensed.size === this.#unsensed.size) return
+    const noted = new Set(this.#unsensed)
+    for (const vport of unsensed) this.#unsensed.add(vport)
+    for (const { id: port, vport } of this.#dependencies.topology.ports.values())
+      if (unsensed.has(vport) && !noted.has(vport))
+        this.#losses.set(`unsensed ${port}`, { port, of: 'sent', isUnsensed: true })
+  }
+
   /** Notes the loss of an entry's packets for the container that it belongs to. */
   #lose({ from, seen: { place, isOutbound, sample } }: Known): void {
     const ports =
@@ -248,6 +264,7 @@ export class Traffic {
     const indexed = Math.max(this.#waiting.size, this.#byDestination.size)
     assertInvariant(indexed <= this.#known.size, 'a forgotten sensor entry leaves its indexes')
     for (const port of this.#dependencies.points.unwatched) this.noteLoss(port)
+    this.#noteUnsensed(sensor, isAll)
     let reads = this.#readChanged(sensor, limits.reads)
     for (const [id, endMs] of this.#muted) {
       if (reads >= limits.reads || (endMs > nowMs && !isAll)) break

@@ -1,4 +1,5 @@
 /** Runs in a guest (test/vm): the adoption of a datapath, and the rebuilding of one from before 0.3.0. */
+import { execFileSync } from 'node:child_process'
 import test, { type ExecutionContext } from 'ava'
 import { keyOfFrame } from '../../datapath/connection-lookup.ts'
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
@@ -107,4 +108,24 @@ test.serial('a datapath with the current sensor keeps its flows and connections'
   startForwarder(datapath)
   t.true(passes(left, right) && passes(right, left))
   t.true(hasSensor(left) && hasSensor(right))
+})
+
+test.serial('each query learns of a port to which the sensor cannot be attached', (t) => {
+  runPreviousAgent(t)
+  const tc = (...words: string[]) => execFileSync('tc', ['filter', ...words]).toString()
+  const hook = ['dev', left.name, 'egress']
+  // The kernel allows one protocol for each priority.
+  const [, priority = ''] = /pref (\d+)/.exec(tc('show', ...hook)) ?? []
+  tc('del', ...hook)
+  tc('add', ...hook, 'pref', priority, 'protocol', 'arp', 'bpf', 'bytecode', '1,6 0 0 0')
+  t.teardown(() => void tc('del', ...hook))
+  const datapath = openOvsDatapath()
+  t.teardown(() => datapath.close())
+  const { traffic } = startForwarder(datapath)
+  const lossesAfter = (isQuery: boolean) => {
+    traffic.step(isQuery)
+    return traffic.takeLosses().filter(({ isUnsensed }) => isUnsensed)
+  }
+  const loss = { port: left.name, of: 'sent', isUnsensed: true } as const
+  t.deepEqual([false, false, true].map(lossesAfter), [[loss], [], [loss]])
 })

@@ -28,7 +28,7 @@ export interface Circumstances {
 
 const lossTexts: Readonly<Record<Loss, string>> = {
   overload: 'Containers on this host opened connections faster than the agent could record them.',
-  'no-sensor': 'The kernel cannot run eBPF programs, so no connections were recorded.',
+  'no-sensor': 'The kernel cannot run or attach eBPF programs, so connections were not recorded.',
   'agent-killed': 'The agent did not shut down normally, so its last records may be missing.',
   unnamed: 'Docker did not report the name of a container, so its connections are missing.',
   'network-full': `The record is limited to ${recordLimits.services} services and ${recordLimits.perNetwork} entries.`,

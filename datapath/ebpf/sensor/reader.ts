@@ -35,6 +35,8 @@ export type SensorMaps = Readonly<Record<keyof typeof sensorShapes, BpfMap>>
 export interface VportNumbers {
   readonly vportOf: (index: number) => number
   readonly indexOf: (vport: number) => number
+  /** The vports whose interfaces lack the sensor. */
+  readonly unsensed?: ReadonlySet<number>
 }
 
 const sameNumbers: VportNumbers = { vportOf: (index) => index, indexOf: (vport) => vport }
@@ -43,6 +45,7 @@ const sameNumbers: VportNumbers = { vportOf: (index) => index, indexOf: (vport) 
 export class SensorReader implements Sensor {
   readonly requeueMs = requeueMs
   readonly capacity = { entries: sensorShapes.seen.count, changed: sensorShapes.changed.count }
+  readonly unsensed: ReadonlySet<number> | undefined
   readonly #maps: SensorMaps
   readonly #numbers: VportNumbers
   readonly #cpus: Arena | undefined
@@ -52,6 +55,7 @@ export class SensorReader implements Sensor {
     this.#cpus = cpus
     this.#maps = maps
     this.#numbers = numbers
+    this.unsensed = numbers.unsensed
   }
 
   setPoint(selector: PointSelector, settings: SensorPoint): string {
