@@ -161,7 +161,7 @@ export class Balancing {
     if (datapath.pools?.isFull || [...topology.balancers.vips()].some(({ isSticky }) => isSticky))
       datapath.pools?.sweep(balancerLimits.clientIdleMs)
     const keeping = [...topology.balancers.routers].filter((router) =>
-      balancersOf(router).some(({ former }) => former.length > 0),
+      topology.balancers.isKeeping(router),
     )
     if (keeping.length === 0) return
     this.#keepDirectServices(keeping)

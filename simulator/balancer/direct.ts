@@ -7,7 +7,8 @@
  * state, each direct TCP connection reserves its port. A UDP stream that has kept its port needs no entry, because its
  * next datagram can get another.
  *
- * A connection that is older than the member is tracked from its next ACK, except if `needsSyn` applies.
+ * A connection that is older than the member is tracked from its next ACK, except if `needsSyn` applies. A
+ * Swarm task counts as a member from its start, so it has no such connection.
  *
  * Unlike a balanced connection, a direct one passes the router's chains.
  */

@@ -5,6 +5,7 @@
  *  whether a member keeps its connections   the member's tag: its established connections
  *  a member's share of new connections      the pool's tag: the selection for new connections
  */
+
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { wordsOf6 } from '../../packet/address6.ts'
 import { protoTcp, protoUdp } from '../../packet/extract.ts'
@@ -32,6 +33,7 @@ import type { AddressBook } from '../state/address-book.ts'
 import { type AnyAddress, balancerTag, poolTag, serverTag, type Tag } from '../table/tag.ts'
 import { hashText } from '../table/text-hash.ts'
 import { invalidateDevice } from './learned.ts'
+import { TaskAddresses } from './task-addresses.ts'
 
 const kinds: ReadonlySet<Kind> = new Set([
   'loadBalancer',
@@ -60,6 +62,7 @@ export class Balancers {
   /** The routers that have an active load balancer. */
   readonly #routers = new Set<VirtualRouter>()
   readonly #kept = new WeakMap<VirtualRouter, readonly DirectService[]>()
+  readonly #tasks = new TaskAddresses()
   readonly #book: AddressBook
 
   constructor(book: AddressBook) {
@@ -91,6 +94,11 @@ export class Balancers {
     if (services.length + (this.#kept.get(router)?.length ?? 0) === 0) return
     this.#kept.set(router, services)
     this.#renew(router, tags)
+  }
+
+  /** Returns whether `keepServices` has given a router any. */
+  isKeeping(router: VirtualRouter): boolean {
+    return (this.#kept.get(router)?.length ?? 0) > 0
   }
 
   get routers(): ReadonlySet<VirtualRouter> {
@@ -165,7 +173,7 @@ export class Balancers {
         this.#touch(change.value?.loadBalancer, touched)
         return
       default:
-        return
+        this.#tasks.note(change, touched)
     }
   }
 
@@ -183,7 +191,11 @@ export class Balancers {
       const before = router[field]
       const isV6 = field === 'balancer6'
       const vips = config?.adminUp === true ? this.#compileVips(config, isV6, before) : []
-      const kept = this.#keptOf(router, isV6)
+      const tasks = isV6 || vips.length === 0 ? [] : this.#tasks.of(router.id)
+      const kept = [
+        ...this.#keptOf(router, isV6),
+        ...tasks.map((address) => ({ protocol: protoTcp, address, port: anyPort })),
+      ]
       const after =
         vips.length + kept.length === 0
           ? undefined

@@ -204,7 +204,7 @@ export interface Service extends Server {
 /** The VIPs of one router and address family, indexed for lookup. */
 export class VirtualBalancer {
   readonly vips: readonly VirtualVip[]
-  /** The services that have left their pools, and whose direct connections still need a translation (direct.ts). */
+  /** The services in no pool whose direct connections are tracked (direct.ts): former members, and Swarm tasks. */
   readonly former: readonly Service[]
   /** The VIP addresses, and the addresses of current and former members. */
   readonly listening: Distinguisher

@@ -112,6 +112,35 @@ for (const ct of [true, false])
     }
   })
 
+for (const ct of [true, false])
+  test(`a connection to a Swarm task is older than its member: ${ct ? 'ct' : 'flow state'}`, async (t) => {
+    const [client, first, task] = [endpointAt(1, 2), endpointAt(2, 2), endpointAt(2, 3)]
+    const site = await Site.open(
+      (plan) => {
+        for (const number of [1, 2]) plan.network(number)
+        const network = plan.draft.get('network', 'n2')
+        if (network !== undefined) plan.draft.put('network', { ...network, swarm: true })
+        for (const endpoint of [client, first]) plan.container(endpoint)
+        plan.vip('10.200.0.1', first)
+      },
+      memoryWorld(new MemoryDatapath({ guard: true, ct })),
+    )
+    const send = (from: SiteEndpoint, to: string, segment: readonly number[]) =>
+      site
+        .inject(from, frameOf(from, outside, ip(from.ip, to, 6, segment)))
+        .map((sent) => tupleOf(keyOfFrame(sent.frame)))[0]
+    await site.change((plan) => plan.container(task))
+    send(client, task.ip, tcp(40_000, 80, tcpSyn))
+    send(task, client.ip, tcp(80, 40_000, tcpSyn | tcpAck))
+    send(client, task.ip, tcp(40_000, 80, tcpAck))
+    await site.change((plan) => plan.vip('10.200.0.1', task))
+    const { dst, srcPort = 0 } = send(client, '10.200.0.1', tcp(40_000, 80, tcpSyn)) ?? {}
+    t.is(dst, task.ip)
+    t.not(srcPort, 40_000)
+    t.like(send(task, client.ip, tcp(80, srcPort, tcpSyn | tcpAck)), { src: '10.200.0.1' })
+    t.like(send(task, client.ip, tcp(80, 40_000, tcpAck)), { src: task.ip, dstPort: 40_000 })
+  })
+
 const departures = {
   'when the member is removed': ['remove poolMember far1'],
   'when the member gets another port': ['member far1 in far at=10.2.0.2:81'],
