@@ -6,6 +6,7 @@
 import { listDirectionOf } from '../policy/decision.ts'
 import type { Endpoint } from '../topology/model.ts'
 import type { Direction } from '../topology/policy/entry.ts'
+import { isLocalContainerAddress } from '../topology/policy/local-containers.ts'
 import { hostCidrsOf, localityOf } from '../topology/policy/names.ts'
 import { indexed } from '../values/cache.ts'
 import type { DenyReason } from './deny-reason.ts'
@@ -23,15 +24,24 @@ export async function withSecondList(
 ): Promise<DenyReason> {
   if (cause.code !== 'policy') return cause
   const second = cause.direction === 'egress' ? 'ingress' : 'egress'
+  // A recorded denial has the port from before the DNAT of an uplink or a VIP, which the missing entry must not have.
+  if (isLocalContainerAddress(start.packet.src))
+    return { ...cause, ...ingressEntryOf(await follow(dependencies, start)) }
   if (!mayDeny(dependencies, start, second)) return cause
   const roundTrip: TraceDependencies['roundTrip'] = (port, packet, options) =>
     dependencies.roundTrip(port, packet, { ...options, observesEgress: port === start.port })
   const paths = await follow({ ...dependencies, roundTrip }, start)
-  const denying = paths.find((path) => isDeniedBy(path, second))
-  if (denying === undefined) return cause
-  const other = denying.failure?.code === 'request-denied' ? denying.failure.cause : undefined
-  const ingressEntry = other?.code === 'policy' ? other.ingressEntry : undefined
-  return { ...cause, isByBothLists: true, ...(ingressEntry && { ingressEntry }) }
+  if (!paths.some((path) => isDeniedBy(path, second))) return cause
+  return { ...cause, isByBothLists: true, ...ingressEntryOf(paths) }
+}
+
+function ingressEntryOf(paths: readonly Path[]): { readonly ingressEntry: string } | undefined {
+  for (const { failure } of paths)
+    if (failure?.code === 'request-denied' && failure.cause.code === 'policy') {
+      const { ingressEntry } = failure.cause
+      if (ingressEntry !== undefined) return { ingressEntry }
+    }
+  return undefined
 }
 
 /** Returns the lists that deny a request, or that would deny it outside observe mode. */

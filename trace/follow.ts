@@ -92,7 +92,7 @@ export async function continueTrip(
   const path: Path = { ...before, legs: [...before.legs, { ...at, trip }] }
   const cause = findRequestDenial(reader, trip)
   // The server's list sees the port after the DNAT of an uplink or a VIP.
-  const arrived = { ...at.packet, dstPort: received?.dstPort ?? at.packet.dstPort }
+  const arrived = { ...at.packet, dstPort: received?.dstPort ?? trip.endPort ?? 0 }
   if (cause !== undefined) return [denied(path, withIngressEntry(cause, arrived))]
   if (there.outcome === 'consumed') return [path]
   if (receiver === undefined || received === undefined)

@@ -17,7 +17,6 @@ import {
   findDenyReason,
   findGroupReason,
   protocolName,
-  withIngressEntry,
 } from '../trace/deny-reason.ts'
 import type { TraceDependencies } from '../trace/dependencies.ts'
 import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
@@ -69,7 +68,7 @@ export async function describeVerdict(
   const cause: DenyReason =
     reason === 'server-name' && server.address !== ''
       ? { code: reason, name: hello?.name ?? '' }
-      : withIngressEntry(findDenyReason(reader, reason, by), { ...ends, dstPort: port })
+      : findDenyReason(reader, reason, by)
   const isEgress = isReply !== true && cause.code === 'policy' && cause.direction === 'egress'
   const endpoint = isEgress ? recent?.endpoint(client.port) : undefined
   const expired = recent?.expiredNames(client.port, server.address)

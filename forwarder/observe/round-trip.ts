@@ -31,6 +31,8 @@ export interface RoundTrip {
   readonly arrival: TraceResult | undefined
   /** The request as the receiver gets it. */
   readonly received?: Tuple | undefined
+  /** The destination port where the request has ended, after any DNAT. */
+  readonly endPort?: number | undefined
   /** The trace of the reply, if the request was delivered. */
   readonly back: TraceResult | undefined
   /** The trace of the reply at the sender's port, if that is on another host. */
@@ -110,9 +112,17 @@ export function completeRoundTrip(
   nowMs: number,
   { replyFrom }: RoundTripSettings = {},
 ): RoundTrip {
+  const endPort = tupleOf(request.work).dstPort
   const { trace: there, arrival, delivered, walks } = traceOneWay(topology, id, request)
   const received = delivered && tupleOf(delivered.key)
-  const oneWay = { there, receiver: delivered?.receiver, arrival, received, back: undefined }
+  const oneWay = {
+    there,
+    receiver: delivered?.receiver,
+    arrival,
+    received,
+    endPort,
+    back: undefined,
+  }
   const reply = delivered && arrival?.outcome !== 'drop' ? replyTo(delivered.key) : undefined
   if (delivered === undefined || reply === undefined) return oneWay
   // The source MAC address of an admitted request is only a mark. The server replies through the client's gateway.

@@ -254,6 +254,11 @@ scenario('in NAT mode, local-containers is not host either', async (t) => {
   }
   const { stdout } = await engine.midonet('trace', 'neighbor', `${hostAddress}:8080`)
   t.regex(stdout, /the client is local-containers:80\b/)
+  await engine.sleeper('bridged', 'bridge')
+  await witness('late', withPolicy('hidden', { ingress: 'none' }), '-p', '8082:82')
+  t.is(await tryFrom('bridged', hostAddress, 8082), 'timeout')
+  const denials = async () => (await engine.midonet('flows', '--denied')).stdout
+  await eventually(t, denials, /local-containers .* the client is local-containers:82\b/)
 })
 
 scenario('a published port admits only the clients in the ingress list', async (t) => {
