@@ -145,8 +145,8 @@ if (isLong)
         (name) => `chain create name ${name}`,
       ),
       'chain mail-out add rule proto tcp dst-port 443 type accept',
-      'chain offline-out add rule dst 10.1.0.0/24 type accept',
       'chain offline-out add rule type drop',
+      'chain offline-out add rule pos 1 dst 10.1.0.0/24 type accept',
     )
     const neighbor = await container('neighbor', '')
     await neighbor.sockets.serve(443)
