@@ -147,5 +147,6 @@ function keyOf(mapping: DesiredPortMapping): string {
     address6,
     port,
   } = mapping
-  return `${endpoint} ${mapping.interface} ${protocol} ${hostAddress} ${hostPort} ${address} ${address6} ${port} ${mapping.judgesClients}`
+  const target = `${mapping.interface} ${address} ${address6} ${port} ${mapping.judgesClients}`
+  return `${endpoint} ${protocol} ${hostAddress} ${hostPort} ${target}`
 }

@@ -3,6 +3,7 @@
  * the host's interface, routes and port mappings for it. The result may include routers that need no work.
  */
 
+import { isHoldChain, ownerIdOf } from '../../topology/generated.ts'
 import type { Endpoint, Network, Port, Route, Rule, Uplink } from '../../topology/model.ts'
 import { judgesClients } from '../../topology/policy/local-containers.ts'
 import { referrers, siblingsOf } from '../../topology/referrers.ts'
@@ -75,6 +76,7 @@ class Impact {
       return [...this.#withTenants(value.router), ...this.#withProvider(value.router)]
     if (kind === 'vip' && value.published !== undefined)
       return this.#withProvider(this.#reader.get('loadBalancer', value.loadBalancer)?.router)
+    if (kind === 'chain' && isHoldChain(id)) return this.#ofHold(id)
     if (kind === 'poolMember') return this.#ofPool(value.pool)
     if (kind === 'binding' && value.host === this.#host) return this.#ofBinding(id)
     if (kind === 'vtepBinding') return this.#ofBridge(value.bridge)
@@ -110,6 +112,11 @@ class Impact {
     const router = this.#reader.get('network', endpoint.network)?.router
     if (router === undefined || !judgesClients(endpoint)) return []
     return publishedVips(this.#reader, router).length > 0 ? [router] : []
+  }
+
+  #ofHold(chain: string): Routers {
+    const endpoint = this.#reader.get('endpoint', ownerIdOf(chain))
+    return endpoint?.publications.length ? this.#ofEndpoint(endpoint) : []
   }
 
   #ofPool(pool: string): Routers {

@@ -4,7 +4,8 @@ import test, { type ExecutionContext } from 'ava'
 import { type Gateway, removeAll } from '../../gateway/gateway.ts'
 import { formatProblem } from '../../problems/index.ts'
 import { DeletionGuard } from '../../topology/deletion-guard.ts'
-import type { Store } from '../../topology/store/store.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import type { Draft, Store } from '../../topology/store/store.ts'
 import { removeUplink } from '../../topology/uplink.ts'
 import { eventually } from '../wait.ts'
 import { FakeHost } from './fake.ts'
@@ -93,6 +94,31 @@ test('the published ports of a VIP are added and removed with it', async (t) => 
   t.true(host.table.includes('tcp dport 8000'))
   await commit(store, gateway, (draft) => draft.delete('vip', 'web:tcp'))
   t.false(host.table.includes('tcp dport 8000'))
+})
+
+test('clients are local-containers while the server has a list, observes or is held', async (t) => {
+  const host = new FakeHost()
+  const id = 'a'.repeat(64)
+  const put = (policy?: Endpoint['policy']) => (draft: Draft) => {
+    putEndpoint(draft, id, 'red', '10.1.0.5/24', [publish('tcp 8080 80')])
+    const endpoint = draft.get('endpoint', id)
+    if (endpoint && policy) draft.put('endpoint', { ...endpoint, policy })
+  }
+  const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
+  const gateway = start(t, store, host)
+  const changes: readonly (readonly [(draft: Draft) => void, boolean])[] = [
+    [put(), false],
+    [put({ ingress: ['host'] }), true],
+    [put({ egress: [] }), false],
+    [put({ observes: true }), true],
+    [put(), false],
+    [(draft) => draft.put('chain', { id: `${id}-hold` }), true],
+    [(draft) => draft.delete('chain', `${id}-hold`), false],
+  ]
+  for (const [at, [change, isJudging]] of changes.entries()) {
+    await commit(store, gateway, change)
+    t.is(host.table.includes('snat ip to 169.254.0.100'), isJudging, `change ${at}`)
+  }
 })
 
 test('published ports follow their endpoint, and an endpoint without any runs no command', async (t) => {

@@ -235,6 +235,16 @@ test('the VIP of a Swarm service has its name, and hairpin NAT does not hide the
   ])
 })
 
+test('a container behind a published port is suggested as local-containers', async (t) => {
+  const host = await hostOf(t)
+  const received = { protocol: 6, src: '169.254.0.100', dst: '10.1.0.3', srcPort: 9, dstPort: 80 }
+  host.send('uplink', received, { receiver: '3', received })
+  t.deepEqual(
+    (await host.suggest()).services.flatMap(({ ingress }) => ingress),
+    ['local-containers:80'],
+  )
+})
+
 test('a server name gives an entry with /tls, which a silent connection does not undo', async (t) => {
   const host = await hostOf(t)
   const see = (dst: string, more: Partial<SeenServerName>) =>

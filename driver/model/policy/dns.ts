@@ -24,7 +24,7 @@ export function filtersLookups(reader: Reader, endpoint: Endpoint | undefined): 
   return restrictsEgress(endpoint?.policy) && endpoint?.policy?.observes !== true
 }
 
-/** Returns whether a container uses the proxy. Docker omits its DNS servers once one network has published its ports. */
+/** Returns whether a container uses the proxy. Docker omits its DNS servers once it has published ports. */
 export function usesProxy(reader: Reader, endpoint: Endpoint): boolean {
   return [endpoint, ...siblingsOf(reader, endpoint)].some(({ usesDnsProxy }) => usesDnsProxy)
 }

@@ -154,7 +154,9 @@ function planPolicy(
   const names = own.isInternal ? [] : ['api.example.com', '*.example.org', 'lan.example.com']
   const sides = random.pick([['ingress'], ['egress'], ['egress'], ['ingress', 'egress']]) ?? []
   return Object.entries({
-    ...(sides.includes('ingress') && { ingress: list(peers, peers, general) }),
+    ...(sides.includes('ingress') && {
+      ingress: list(peers, peers, [...general, 'local-containers']),
+    }),
     ...(sides.includes('egress') && { egress: list(peers, peers, general, names, names, names) }),
     ...(random.below(5) === 0 && { observe: 'true' }),
   })
@@ -216,7 +218,7 @@ export async function createSetup(
       '--network',
       attach,
       ...publish,
-      ...(isListed ? ['--dns', dnsProxyAddress] : []),
+      ...(isListed || group === 'b' ? ['--dns', dnsProxyAddress] : []),
       'midonet-test',
       'sleep',
       '1000000',

@@ -61,6 +61,7 @@ function mapping(n: number): DesiredPortMapping {
     hostAddress: undefined,
     hostPort,
     ...target,
+    ...(n % 3 === 0 && { judgesClients: true, interface: uplink(0).interface }),
   }
 }
 

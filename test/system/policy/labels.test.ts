@@ -61,7 +61,8 @@ scenario('labels hold from the first packet of concurrent starts', async (t) => 
     `chain offline-out add rule dst ${remote.public} type accept`,
   )
   const names = ['c1', 'c2', 'c3', 'c4', 'c5', 'c6']
-  const optionsOf = (at: number) => (at % 3 === 0 ? label('security-groups', 'offline') : listed)
+  const optionsOf = (at: number) =>
+    at % 3 === 0 ? [...label('security-groups', 'offline'), ...proxyDns] : listed
   await Promise.all(names.map((name, at) => startProbe(name, 'red', optionsOf(at))))
   await eventually(t, clients, names)
   t.deepEqual([await leaks(), await codes()], [0, []])

@@ -54,7 +54,7 @@ test.serial('services are peers by name, through their VIPs and their tasks', as
   await create(
     'app',
     'm1',
-    lists(`${outsideAddress}:80`, 'db:80 cache:80 api.example.com:443'),
+    lists(`${outsideAddress}:80 local-containers:80`, 'db:80 cache:80 api.example.com:443'),
     ...published,
   )
   await create('other', 'm1', {})
@@ -78,6 +78,22 @@ test.serial('services are peers by name, through their VIPs and their tasks', as
     const fetch = () => engine.fetchWithin(2, hostAddress, 8080, 'ip', 'netns', 'exec', 'outside')
     await eventually(t, async () => (await fetch()).stdout.trim(), 'app')
   }
+
+  for (const engine of swarm.engines) {
+    const url = `http://${hostAddress}:8080/`
+    const fetched = await engine.docker('run', '--rm', image, 'timeout', '10', 'wget', '-qO-', url)
+    t.is(fetched.stdout.trim(), 'app', 'a container on a bridge')
+  }
+  const neighbor = await inTask(
+    near,
+    'other',
+    'timeout',
+    '10',
+    'wget',
+    '-qO-',
+    `http://${hostAddress}:8080/`,
+  )
+  t.is(neighbor.stdout.trim(), 'app')
 
   const notes = async () => String((await near.status()).notes)
   await eventually(t, notes, /service app: .* does not apply to Swarm's network ingress.*mode=host/)
