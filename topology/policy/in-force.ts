@@ -79,7 +79,7 @@ export function isExternal({ peer, protocol }: PolicyEntry, network: Network): b
   // On an internal network, addresses and `any` can only mean other containers.
   if (peer.kind === 'container' || network.internal) return false
   // A plain `any` switches off the list of one network, and must not switch off the others.
-  if (peer.kind !== 'cidr') return peer.kind === 'host' || protocol !== undefined
+  if (peer.kind !== 'cidr') return peer.kind !== 'any' || protocol !== undefined
   const length = parseBlock(peer.cidr)?.prefixLength ?? 0
   return ![...network.subnets, ...network.subnets6].some(
     ({ subnet }) =>
