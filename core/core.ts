@@ -5,10 +5,10 @@ import type { Routes } from '../api/routes.ts'
 import type { MonitoredLinks } from '../datapath/link.ts'
 import type { Containers } from '../driver/container/containers.ts'
 import type { EngineDns } from '../driver/dns/engine-dns.ts'
-import type { Sandboxes } from '../driver/dns/server.ts'
 import type { DockerMirror } from '../driver/engine/mirror.ts'
 import type { TimedCall } from '../driver/plugin/server.ts'
 import type { Reconciler } from '../driver/reconcile/reconciler.ts'
+import type { Sandboxes } from '../driver/sandboxes.ts'
 import type { Gateway } from '../gateway/gateway.ts'
 import type { Names } from '../names/names.ts'
 import type { Source } from '../runtime/trigger.ts'
@@ -32,7 +32,7 @@ export interface Core {
   readonly sandboxes: Sandboxes
   readonly deletionGuard: DeletionGuard
   readonly docker: DockerMirror
-  readonly containers: Pick<Containers, 'records' | 'inspections' | 'directory' | 'notes'>
+  readonly containers: Omit<Containers, 'identifier' | 'selector'>
   /** The resolver of the names that users type. */
   readonly selector: Containers['selector']
   readonly engineDns: Pick<EngineDns, 'given' | 'daemon' | 'leaksQueries'>

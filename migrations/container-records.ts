@@ -1,4 +1,4 @@
-/** The conversion of the three files that version 0.2.0 had about containers to the file `containers`. */
+/** The migrations of the file `containers`: from the three files of version 0.2.0, and from version 0.3.0. */
 import { closeSync, fsyncSync, openSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
@@ -29,7 +29,8 @@ const containerLine = z.looseObject({
   origins: options.optional(),
   remembered: z.array(z.looseObject({ network: z.string() })),
 })
-const newLine = z.union([containerLine, z.object({ engine: z.looseObject({}) })])
+const engineLine = z.looseObject({ engine: z.looseObject({}) })
+const newLine = z.union([containerLine, engineLine])
 
 type OldLine = z.infer<typeof oldLine>
 type ContainerLine = z.infer<typeof containerLine>
@@ -50,25 +51,43 @@ export async function migrateContainerRecords(
   const current = readLines(readIfExists(file) ?? '', newLine)
 
   const containers = new Map<string, ContainerLine>()
-  let engine: unknown = {}
+  let head: z.infer<typeof engineLine> = { engine: {} }
   for (const line of current.values)
-    if ('container' in line) containers.set(line.container, line)
-    else engine = line.engine
+    if (isContainerLine(line)) containers.set(line.container, line)
+    else head = line
   for (const line of old.values)
     if ('container' in line)
       containers.set(line.container, merge(containers.get(line.container), line))
   const [version, rootDir] = releaseLines.split('\n')
-  if (version && rootDir) engine = { release: { version, rootDir } }
+  if (version && rootDir)
+    head = { ...head, engine: { ...head.engine, release: { version, rootDir } } }
 
   const closed = old.values.flatMap((line) => ('endpoint' in line ? line.endpoint : []))
   if (closed.length > 0) await holdEndpoints(closed)
   // The agent reports the damaged lines when it reads the file.
   const damaged = [...old.damaged, ...current.damaged].map((line) => `${line}\n`).join('')
-  const text = toJsonLines([{ engine }, ...containers.values()]) + damaged
+  const text = toJsonLines([head, ...containers.values()]) + damaged
   writeAtomic(file, text, { mode: 0o600, flush: true })
   // A power failure must not preserve the removals without the new name.
   flushDirectory(stateDir)
   for (const name of oldFiles) rmSync(join(stateDir, name), { force: true })
+}
+
+/**
+ * Notes the time of the upgrade in a file without a format. The containers that were started before it stay as they
+ * are until their next start, even if they would now be refused or closed.
+ */
+export function noteUpgrade(stateDir: string): void {
+  const file = join(stateDir, 'containers')
+  const [first = '', ...others] = readIfExists(file)?.split('\n') ?? []
+  const [line] = readLines(first, engineLine).values
+  if (line === undefined || 'format' in line) return
+  const upgraded = { engine: { ...line.engine, upgradedMs: Date.now() }, format: 10 }
+  writeAtomic(file, toJsonLines([upgraded]) + others.join('\n'), { mode: 0o600, flush: true })
+}
+
+function isContainerLine(line: z.infer<typeof newLine>): line is ContainerLine {
+  return 'container' in line
 }
 
 function merge(
