@@ -86,9 +86,12 @@ test.serial('services are peers by name, through their VIPs and their tasks', as
   }
   const onMesh = async (name: string) =>
     near.address(await near.mustDocker('ps', '-q', '-f', `name=${name}`), 'ingress')
-  t.is(await get(near, 'first', await onMesh('second')), 'second')
-  t.is(await get(near, 'first', await onMesh('app')), '')
-  t.is(await get(near, 'app', await onMesh('first')), '')
+  const pings = async (from: string, to: string) =>
+    (await inTask(near, from, 'ping', '-c', '1', '-W', '2', await onMesh(to))).code === 0
+  t.deepEqual(
+    [await pings('first', 'second'), await pings('first', 'app'), await pings('app', 'first')],
+    [true, false, false],
+  )
   t.regex((await near.midonet('policy', 'show', 'app')).stdout, / on ingress: closed/)
   // The far end is down, so nothing has changed in the task.
   t.regex((await inTask(near, 'app', 'ip', 'link')).stdout, /NO-CARRIER/)
@@ -120,7 +123,7 @@ test.serial(
         }),
         ...service('proxy', 'm1', {}, { networks: ['shared'] }),
         ...service('app', 'm1', lists('none', 'db:80')),
-        ...service('other', 'm1', {}, { deploy: { labels: lists('none', 'none') } }),
+        ...service('other', 'm1', {}, { deploy: { labels: { 'org.midonet.observe': 'true' } } }),
       },
       networks: { default: { driver: pluginName }, shared: { external: true } },
     }
@@ -146,13 +149,14 @@ test.serial(
 test.serial("a task with a list keeps its UDP port, and loses Swarm's own networks", async (t) => {
   const swarm = await SwarmMachines.open(builtPlugin(), 1)
   const node = swarm.machine(0)
-  const sockets = [new Sockets(await node.namespaceOf('outside'))]
+  const outside = new Sockets(await node.namespaceOf('outside'))
+  const sockets = [outside]
   t.teardown(async () => {
     if (!t.passed) t.log(swarm.log())
     for (const one of sockets) one.close()
     await swarm.close()
   })
-  await sockets[0]?.serve(443)
+  await outside.serve(443)
   await swarm.createNetwork('net', '10.110.0.0/24')
   await node.mustDocker(
     'network',
@@ -178,12 +182,11 @@ test.serial("a task with a list keeps its UDP port, and loses Swarm's own networ
   const inside = new Sockets(await node.namespaceOf(await taskOf('echo')))
   sockets.push(inside)
   await inside.serveDatagrams(53)
-  const client = await sockets[0]?.datagrams()
-  await eventually(
-    t,
-    async () => client && askDatagram(client, hostAddress, 5353),
-    new RegExp(outsideAddress),
-  )
+  // A manager's agent adds the task to its pool up to a second after its start.
+  const trace = async () => (await node.midonet('trace', 'outside', ':5353/udp')).stdout
+  await eventually(t, trace, /^outside can reach/)
+  const { seenAs } = await askDatagram(await outside.datagrams(), hostAddress, 5353)
+  t.true(seenAs.startsWith(outsideAddress))
 
   const codes = async () => (await node.status()).problemDetails?.map(({ code }) => code)
   await eventually(t, codes, ['service-label-ignored', 'interface-closed'])
