@@ -5,7 +5,7 @@
 import { unfilteredLabel } from '../../names/option-names.ts'
 import { formatProblem } from '../../problems/index.ts'
 import type { Network } from '../../topology/model.ts'
-import { allowsAllEgress } from '../../topology/policy/in-force.ts'
+import { groupsRestrictEgress } from '../../topology/policy/groups.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import {
   checkInterfaces,
@@ -46,7 +46,7 @@ export function podmanFilters(
     otherLists: container.networks
       .filter((other) => other !== here)
       .map(({ defaults, options }) => readPolicy({ ...defaults, ...options })),
-    opensEgress: (groups) => groups.some((group) => allowsAllEgress(reader, group)),
+    opensEgress: (groups) => !groupsRestrictEgress(reader, groups),
   })
   if (isClosed) throw new CniError('invalidConfig', problems.map(formatProblem).join('. '))
   return {

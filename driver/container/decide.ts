@@ -2,7 +2,8 @@
 import { policyOptionNames } from '../../names/option-names.ts'
 import type { Problem } from '../../problems/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
-import { allowsAllEgress, otherEndpointsOf } from '../../topology/policy/in-force.ts'
+import { groupsRestrictEgress } from '../../topology/policy/groups.ts'
+import { otherEndpointsOf } from '../../topology/policy/in-force.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Draft, Reader, Store } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
@@ -115,7 +116,7 @@ function placeOf({ store, defaultEgress }: State, { endpoint, isRunning }: Subje
     otherLists: otherEndpointsOf(store, endpoint)
       .filter((other) => !isHeld(store, other.id))
       .map((other) => other.writtenPolicy ?? other.policy ?? {}),
-    opensEgress: (groups) => groups.some((name) => allowsAllEgress(store, name)),
+    opensEgress: (groups) => groups.length > 0 && !groupsRestrictEgress(store, groups),
   }
 }
 

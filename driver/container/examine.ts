@@ -9,7 +9,8 @@ import type { DriverState } from '../context.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { type NetworkReference, NetworkSummaries } from '../engine/network-summaries.ts'
 import type { DockerDirectory } from './directory.ts'
-import { declaredBy, type Exposure, exposureOf, type Subject } from './exposure.ts'
+import type { Examined, ImageFailure, Labelled } from './examined.ts'
+import { declaredBy, exposureOf, type Subject } from './exposure.ts'
 import { type HookSources, withServiceLabels } from './hook.ts'
 import { gatewayBridge, interfacesOf } from './interfaces.ts'
 import { filterLabels } from './label-keys.ts'
@@ -23,7 +24,6 @@ import {
   passingCompose,
 } from './record.ts'
 import type { ContainerRecords } from './records.ts'
-import type { Origin } from './records-file.ts'
 import { lostOptions, protectionsOf } from './remembered.ts'
 import { ServiceLists } from './service-lists.ts'
 
@@ -35,23 +35,6 @@ export const limits = {
   options: 4_096,
 } as const
 
-/** The reason why a container could not be compared with its image. */
-export interface ImageFailure {
-  readonly reason: string
-  readonly isTemporary: boolean
-}
-
-/** A container with the decision about its interfaces. */
-export interface Examined {
-  /** A hook of Compose has the labels of its service here. */
-  readonly container: Container
-  readonly originOf: (label: string) => Origin | undefined
-  readonly imageFailure: ImageFailure | undefined
-  readonly exposure: Exposure
-  /** Whether the decision may change when Docker responds. */
-  readonly isUncertain: boolean
-}
-
 /** The dependencies of the examination. */
 export interface ExaminerDependencies {
   readonly state: Pick<DriverState, 'store' | 'defaultEgress' | 'report'>
@@ -59,9 +42,6 @@ export interface ExaminerDependencies {
   readonly records: ContainerRecords
   readonly directory: DockerDirectory
 }
-
-/** A container with the origins of its labels. */
-export type Labelled = Omit<Examined, 'exposure' | 'isUncertain'> & Pick<Subject, 'lack'>
 
 /** Examines containers. All waits are bounded, and no method rejects. */
 export class Examiner {

@@ -1,6 +1,6 @@
 /** The labels of a Compose hook. Compose 5.3 to 5.5 gives it the volumes and networks of its service, but no labels. */
 import type { DockerDirectory } from './directory.ts'
-import type { Examined, Labelled } from './examine.ts'
+import type { Examined, Labelled } from './examined.ts'
 import { type Container, composeMarks, type Options } from './record.ts'
 import type { ContainerRecords } from './records.ts'
 import { isEmpty } from './remembered.ts'

@@ -15,7 +15,8 @@ import type { KnownEngine } from '../engine/known-engine.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { DriverError } from '../error.ts'
 import type { DockerDirectory } from './directory.ts'
-import type { Examined, Examiner } from './examine.ts'
+import type { Examiner } from './examine.ts'
+import type { Examined } from './examined.ts'
 import { filterLabels } from './label-keys.ts'
 import {
   attachmentOn,

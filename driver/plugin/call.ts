@@ -1,5 +1,6 @@
 /** The handlers of Docker's calls, and the components that they use. */
-import type { Examined, Examiner } from '../container/examine.ts'
+import type { Examiner } from '../container/examine.ts'
+import type { Examined } from '../container/examined.ts'
 import type { Identifier } from '../container/identify.ts'
 import type { ContainerRecords } from '../container/records.ts'
 import type { DriverContext } from '../context.ts'

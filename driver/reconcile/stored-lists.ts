@@ -12,7 +12,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
 import type { Endpoint, PolicyList } from '../../topology/model.ts'
 import { EntryError } from '../../topology/policy/entry.ts'
-import { allowsAllEgress } from '../../topology/policy/in-force.ts'
+import { groupsRestrictEgress } from '../../topology/policy/groups.ts'
 import { referencesIn } from '../../topology/policy/list.ts'
 import { expandList, expansionOf } from '../../topology/policy/stored.ts'
 import { referrers } from '../../topology/referrers.ts'
@@ -126,5 +126,5 @@ function gapOf(
   if (policy?.egress !== undefined || policy?.observes === true) return undefined
   if (network.gatewayMode === 'docker') return 'gateway'
   if ((securityGroups ?? groupsLabel) === undefined) return 'started'
-  return securityGroups?.some((name) => allowsAllEgress(reader, name)) ? 'groups' : undefined
+  return securityGroups && !groupsRestrictEgress(reader, securityGroups) ? 'groups' : undefined
 }

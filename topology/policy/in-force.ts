@@ -4,9 +4,10 @@
  */
 import { isWithin, parseBlock } from '../cidr.ts'
 import type { Endpoint, Network } from '../model.ts'
-import { byName, referrers, siblingsOf } from '../referrers.ts'
+import { siblingsOf } from '../referrers.ts'
 import type { Reader } from '../store/store.ts'
 import { type ContainerPeer, type Direction, type PolicyEntry, parseEntry } from './entry.ts'
+import { groupsRestrictEgress } from './groups.ts'
 import { entriesOf, isEnforced, isLongList, type Policy } from './list.ts'
 
 /** An entry that is written in the list of another network. */
@@ -99,16 +100,5 @@ export function findBypassed(reader: Reader, open: Endpoint): Endpoint | undefin
   )
   if (restricted === undefined || reader.get('network', open.network)?.internal !== false)
     return undefined
-  const groups = open.securityGroups ?? []
-  const isFiltered = groups.length > 0 && !groups.some((name) => allowsAllEgress(reader, name))
-  return isFiltered ? undefined : restricted
-}
-
-/** Returns whether a security group's egress chain starts by accepting everything, as the generated one does. */
-export function allowsAllEgress(reader: Reader, group: string): boolean {
-  const id = byName(reader, 'chain', `${group}-out`)?.id ?? ''
-  const [first] = referrers(reader, 'rule', 'chain', id)
-    .filter(({ chain }) => chain === id)
-    .sort((a, b) => a.position - b.position)
-  return first?.action.kind === 'accept' && first.condition === undefined
+  return groupsRestrictEgress(reader, open.securityGroups) ? undefined : restricted
 }
