@@ -158,7 +158,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     nameSync,
     hasRemovedSandbox,
     isDockerStarting: () => docker.mayBeStarting,
-    checkTask: (task: Examined) => checkTask({ store, client, examiner }, task),
+    checkTask: (task: Examined) => checkTask({ store, client }, task),
   }
   const cni = (body: unknown) => handleCni({ context, openContainer, names, dns }, body)
   return { context, docker, containers, names, reconciler, engineDns, cni }

@@ -93,7 +93,7 @@ export class Examiner {
 
   /** Asks Docker for the settings of networks that are new to the agent. */
   loadNetworks(references: readonly NetworkReference[]): Promise<void> {
-    return this.#summaries.load(references)
+    return orAfter(limits.waitMs, this.#summaries.load(references), undefined, this.#scope.clock)
   }
 
   /** Decides about a container. With `isUrgent`, no request goes to a Docker that is starting or overdue. */
@@ -101,7 +101,7 @@ export class Examiner {
     const maySend = !isUrgent || (!this.isOverdue && !this.#dependencies.directory.mayBeStarting)
     const [labelled] = await Promise.all([
       record.hook === undefined ? this.#label(record, isUrgent) : this.#labelHook(record, isUrgent),
-      maySend && this.waitFor(this.loadNetworks(record.networks)),
+      maySend && this.loadNetworks(record.networks),
     ])
     const { container, originOf, imageFailure } = labelled
     const subject = this.#subjectOf(labelled)
@@ -130,7 +130,7 @@ export class Examiner {
   /** Returns the id of Docker's gateway bridge, which Docker creates when a container first needs it. */
   async findGatewayBridge(): Promise<string | undefined> {
     const reference = { id: '', name: gatewayBridge }
-    await this.waitFor(this.loadNetworks([reference]))
+    await this.loadNetworks([reference])
     return this.#summaries.find(reference)?.id
   }
 

@@ -157,21 +157,24 @@ function settingsOf(subject: Subject): readonly Options[] {
   const { interfaces } = subject
   const { observe } = policyOptionNames
   const own = interfaces.filter(({ driver }) => driver === 'midonet')
+  const settingsWith = (labels: Options) => {
+    const settingsOn = ({ options, defaults, isHome }: Interface): Options => ({
+      ...(isHome ? defaults : pick(defaults, observe)),
+      ...labels,
+      ...options,
+    })
+    // Without a list in force on any MidoNet network, the labels are only being tried out.
+    const isTrial = own.length > 0 && own.map(settingsOn).every(isObserving)
+    return interfaces.map((one) =>
+      isTrial && one.driver !== 'midonet' ? one.options : settingsOn(one),
+    )
+  }
+  const { [observe]: _, ...all } = subject.labels
+  const ofUser = labelsFrom(subject, (origin) => origin === 'user')
   // A label that equals the image's may also be the user's, so an image could cancel a list by repeating it.
-  const all = labelsFrom(subject, (origin) => own.length > 0 || origin !== 'image')
-  const labels = Object.fromEntries(
-    Object.entries(all).filter(([key]) => key !== observe || subject.originOf(key) === 'user'),
-  )
-  const settingsOn = ({ options, defaults, isHome }: Interface): Options => ({
-    ...(isHome ? defaults : pick(defaults, observe)),
-    ...labels,
-    ...options,
-  })
-  // Without a list in force on any MidoNet network, the labels are only being tried out.
-  const isTrial = own.length > 0 && own.map(settingsOn).every(isObserving)
-  return interfaces.map((one) =>
-    isTrial && one.driver !== 'midonet' ? one.options : settingsOn(one),
-  )
+  const doubtful =
+    own.length > 0 ? all : labelsFrom({ ...subject, labels: all }, (origin) => !origin)
+  return [...settingsWith(ofUser), ...settingsWith({ ...doubtful, ...ofUser })]
 }
 
 function labelsFrom({ labels, originOf }: Subject, counts: (origin?: Origin) => boolean): Options {

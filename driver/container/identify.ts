@@ -119,10 +119,11 @@ export class Identifier {
   async #ask(endpoint: Endpoint): Promise<Found | 'no response' | 'failed'> {
     const { docker, directory, examiner } = this.#dependencies
     if (examiner.isOverdue) return 'no response'
+    // The examination will need this, and so waits for both requests only once.
+    void examiner.loadNetworks([{ id: endpoint.network, name: '' }])
     const asking = Promise.all([
       docker.client.ownerOf(endpoint.network, endpoint.id),
       directory.refresh(),
-      examiner.loadNetworks([{ id: endpoint.network, name: '' }]),
     ]).then(
       ([owner]) => owner,
       (error: unknown) => this.#noteFailure(endpoint, error),

@@ -2,8 +2,9 @@
 import { describeRoutingMesh } from '../../problems/exposure.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DockerClient } from '../engine/docker.ts'
+import { within } from '../error.ts'
 import { canPublish } from '../model/swarm/service.ts'
-import type { Examiner } from './examine.ts'
+import { limits } from './examine.ts'
 import type { Examined } from './examined.ts'
 import { BypassError, nameOf } from './exposure.ts'
 import { gatewayBridge } from './interfaces.ts'
@@ -13,19 +14,17 @@ import { listKeys, meantLabel } from './label-keys.ts'
 export interface TaskCheckDependencies {
   readonly store: Reader
   readonly client: Pick<DockerClient, 'service'>
-  readonly examiner: Pick<Examiner, 'waitFor' | 'isOverdue'>
 }
 
 /** Rejects a task whose list is on its service, or whose ports the closed routing mesh serves. @throws BypassError */
 export async function checkTask(
-  { store, client, examiner }: TaskCheckDependencies,
+  { store, client }: TaskCheckDependencies,
   { container, exposure }: Examined,
 ): Promise<void> {
   if (container.swarmService === undefined) return
-  const response = examiner.isOverdue
-    ? undefined
-    : await examiner.waitFor(client.service(container.swarmService).catch(() => undefined))
-  const service = response === 'no response' ? undefined : response
+  // A manager without a leader knows no more than a worker, and must not keep tasks without a policy from starting.
+  const request = client.service(container.swarmService)
+  const service = await within(limits.waitMs, 'no response', request).catch(() => undefined)
   const label = service?.ownLabels?.find((key) => listKeys.includes(meantLabel(key) ?? key))
   if (service !== undefined && label !== undefined)
     throw new BypassError({

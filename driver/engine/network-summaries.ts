@@ -4,7 +4,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
 import type { NetworkSummary } from './docker.ts'
 import type { DockerEvent } from './docker-events.ts'
-import { type DockerMirror, dockerProblem } from './mirror.ts'
+import { type DockerMirror, dockerProblem, limits } from './mirror.ts'
 
 /** A network as a container refers to it. Until the container's first start, it has only what the user typed. */
 export interface NetworkReference {
@@ -25,6 +25,7 @@ export class NetworkSummaries {
       firstMs: idle,
       hasCooldown: false,
       triggers: [onEvent(docker.events, (event) => this.#follow(event))],
+      retry: limits.retry,
       problem: dockerProblem,
       pass: async () => {
         this.#all = await docker.client.summaries()
@@ -45,9 +46,9 @@ export class NetworkSummaries {
     return this.#absent.has(reference.id) || this.find(reference) !== undefined
   }
 
-  /** Lists the networks if one of these is unknown. Never rejects. */
+  /** Lists the networks if one of these is unknown, unless the loop is retrying by itself. Never rejects. */
   async load(references: readonly NetworkReference[]): Promise<void> {
-    if (references.every((reference) => this.isKnown(reference))) return
+    if (this.#loop.isFailing || references.every((reference) => this.isKnown(reference))) return
     await this.#loop.run()
     if (this.#loop.isFailing) return
     for (const reference of references)

@@ -163,7 +163,7 @@ export class ContainerWorld {
       sandboxLinks: this.links,
     })
     const { identifier, examiner, records } = containers
-    const sources = { store: state.store, client: this.fake.client, examiner }
+    const sources = { store: state.store, client: this.fake.client }
     const context: MemoryContext = {
       ...state,
       identifier,

@@ -55,6 +55,7 @@ const cases: readonly Case[] = [
   ['groups and a bridge', { labels: { [groups]: 'web' }, networks: on('red', 'lan') }, bypass],
   ['the default of its first network', { networks: on('vault', 'lan') }, bypass],
   ["an image's list", { imageLabels: none, networks: on('red', 'lan') }, bypass],
+  ["an image's any over the default of a bridge", { imageLabels: { egress: 'any' }, networks: on('forgotten', 'red') }, /cannot apply on forgotten/],
   ["an image's exception", { labels: none, imageLabels: { unfiltered: 'lan' }, networks: on('red', 'lan') }, bypass],
   ["an image's observe mode", { labels: none, imageLabels: { observe: 'true' }, networks: on('red', 'lan') }, bypass],
   ['an exception for one of two', { labels: { ...none, unfiltered: 'shop_front' }, networks: on('red', 'shop_front', 'lan') }, /unfiltered: shop_front lan }/],
