@@ -17,6 +17,6 @@ test.serial('following names each loss once, and no lines that only wait', async
   await t.throwsAsync(followFlows({ call } as never, {}, { isJson: true }), { message: /stopped/ })
   t.deepEqual(printed, [
     'Some allowed connections of scanner are missing: they had too many different addresses and ports.',
-    'Some allowed connections on host b are missing: the kernel cannot run eBPF programs.',
+    'Some allowed connections on host b are missing: the kernel cannot run or attach eBPF programs.',
   ])
 })
