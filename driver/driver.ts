@@ -11,7 +11,7 @@ import type { DeadHosts } from '../topology/liveness.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { handleCni } from './cni/cni.ts'
 import { type Containers, startContainers } from './container/containers.ts'
-import type { Examined } from './container/examine.ts'
+import type { Examined } from './container/examined.ts'
 import type { SandboxLinks } from './container/sandbox-links.ts'
 import { checkTask } from './container/task-check.ts'
 import { type DriverState, RecentCalls } from './context.ts'
@@ -158,7 +158,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     nameSync,
     hasRemovedSandbox,
     isDockerStarting: () => docker.mayBeStarting,
-    checkTask: (task: Examined) => checkTask({ store, client, examiner }, task),
+    checkTask: (task: Examined) => checkTask({ store, client }, task),
   }
   const cni = (body: unknown) => handleCni({ context, openContainer, names, dns }, body)
   return { context, docker, containers, names, reconciler, engineDns, cni }

@@ -12,7 +12,12 @@ import type { Vip } from '../topology/model.ts'
 import { siblingsOf } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
 import { denyingLists, withSecondList } from '../trace/both-lists.ts'
-import { type DenyReason, findDenyReason, protocolName } from '../trace/deny-reason.ts'
+import {
+  type DenyReason,
+  findDenyReason,
+  findGroupReason,
+  protocolName,
+} from '../trace/deny-reason.ts'
 import type { TraceDependencies } from '../trace/dependencies.ts'
 import { continueTrip, follow, hasKnownRoute } from '../trace/follow.ts'
 import { TracePacketError } from '../trace/packet.ts'
@@ -109,12 +114,18 @@ async function withBothLists(
 }
 
 /** Describes queries that the DNS proxy has denied. */
-export function describeLookup({ names, recent }: Naming, lookup: DeniedLookup): Description {
+export function describeLookup(
+  { reader, names, recent }: Naming,
+  lookup: DeniedLookup,
+): Description {
   const endpoint = recent?.endpoint(lookup.endpoint)
   const { peer } = lookup
   const cause: DenyReason =
     peer === undefined
-      ? { code: 'policy', direction: 'egress' }
+      ? ((endpoint && findGroupReason(reader, endpoint, 'outbound')) ?? {
+          code: 'policy',
+          direction: 'egress',
+        })
       : { code: 'peer-not-found', name: peer.name, network: peer.network }
   return {
     from: displayName(lookup.endpoint, names),
@@ -280,14 +291,16 @@ function findFailure(
 function causeOf(
   failure: PathFailure,
   names: Names,
-): Pick<FlowLine, 'cause' | 'causeCode' | 'deniedBy'> {
+): Pick<FlowLine, 'cause' | 'causeCode' | 'deniedBy' | 'ingressEntry'> {
   const cause = failureText(failure, names)
   if (failure.code === 'tunnel-down') return { cause, causeCode: failure.code }
   // No entry for the request would allow its denied replies.
   const deniedBy = failure.code === 'request-denied' ? denyingLists(failure.cause) : []
+  const ingressEntry = failure.cause.code === 'policy' && failure.cause.ingressEntry
   return {
     cause,
     causeCode: failure.cause.code === 'other' ? failure.cause.reason : failure.cause.code,
     ...(deniedBy.length > 0 && { deniedBy }),
+    ...(ingressEntry && { ingressEntry }),
   }
 }

@@ -9,7 +9,8 @@ import type { DriverState } from '../context.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { type NetworkReference, NetworkSummaries } from '../engine/network-summaries.ts'
 import type { DockerDirectory } from './directory.ts'
-import { declaredBy, type Exposure, exposureOf, type Subject } from './exposure.ts'
+import type { Examined, ImageFailure, Labelled } from './examined.ts'
+import { declaredBy, exposureOf, type Subject } from './exposure.ts'
 import { type HookSources, withServiceLabels } from './hook.ts'
 import { gatewayBridge, interfacesOf } from './interfaces.ts'
 import { filterLabels } from './label-keys.ts'
@@ -23,7 +24,6 @@ import {
   passingCompose,
 } from './record.ts'
 import type { ContainerRecords } from './records.ts'
-import type { Origin } from './records-file.ts'
 import { lostOptions, protectionsOf } from './remembered.ts'
 import { ServiceLists } from './service-lists.ts'
 
@@ -35,23 +35,6 @@ export const limits = {
   options: 4_096,
 } as const
 
-/** The reason why a container could not be compared with its image. */
-export interface ImageFailure {
-  readonly reason: string
-  readonly isTemporary: boolean
-}
-
-/** A container with the decision about its interfaces. */
-export interface Examined {
-  /** A hook of Compose has the labels of its service here. */
-  readonly container: Container
-  readonly originOf: (label: string) => Origin | undefined
-  readonly imageFailure: ImageFailure | undefined
-  readonly exposure: Exposure
-  /** Whether the decision may change when Docker responds. */
-  readonly isUncertain: boolean
-}
-
 /** The dependencies of the examination. */
 export interface ExaminerDependencies {
   readonly state: Pick<DriverState, 'store' | 'defaultEgress' | 'report'>
@@ -59,9 +42,6 @@ export interface ExaminerDependencies {
   readonly records: ContainerRecords
   readonly directory: DockerDirectory
 }
-
-/** A container with the origins of its labels. */
-export type Labelled = Omit<Examined, 'exposure' | 'isUncertain'> & Pick<Subject, 'lack'>
 
 /** Examines containers. All waits are bounded, and no method rejects. */
 export class Examiner {
@@ -113,7 +93,7 @@ export class Examiner {
 
   /** Asks Docker for the settings of networks that are new to the agent. */
   loadNetworks(references: readonly NetworkReference[]): Promise<void> {
-    return this.#summaries.load(references)
+    return orAfter(limits.waitMs, this.#summaries.load(references), undefined, this.#scope.clock)
   }
 
   /** Decides about a container. With `isUrgent`, no request goes to a Docker that is starting or overdue. */
@@ -121,7 +101,7 @@ export class Examiner {
     const maySend = !isUrgent || (!this.isOverdue && !this.#dependencies.directory.mayBeStarting)
     const [labelled] = await Promise.all([
       record.hook === undefined ? this.#label(record, isUrgent) : this.#labelHook(record, isUrgent),
-      maySend && this.waitFor(this.loadNetworks(record.networks)),
+      maySend && this.loadNetworks(record.networks),
     ])
     const { container, originOf, imageFailure } = labelled
     const subject = this.#subjectOf(labelled)
@@ -150,7 +130,7 @@ export class Examiner {
   /** Returns the id of Docker's gateway bridge, which Docker creates when a container first needs it. */
   async findGatewayBridge(): Promise<string | undefined> {
     const reference = { id: '', name: gatewayBridge }
-    await this.waitFor(this.loadNetworks([reference]))
+    await this.loadNetworks([reference])
     return this.#summaries.find(reference)?.id
   }
 

@@ -15,7 +15,8 @@ import type { KnownEngine } from '../engine/known-engine.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { DriverError } from '../error.ts'
 import type { DockerDirectory } from './directory.ts'
-import type { Examined, Examiner } from './examine.ts'
+import type { Examiner } from './examine.ts'
+import type { Examined } from './examined.ts'
 import { filterLabels } from './label-keys.ts'
 import {
   attachmentOn,
@@ -118,10 +119,11 @@ export class Identifier {
   async #ask(endpoint: Endpoint): Promise<Found | 'no response' | 'failed'> {
     const { docker, directory, examiner } = this.#dependencies
     if (examiner.isOverdue) return 'no response'
+    // The examination will need this, and so waits for both requests only once.
+    void examiner.loadNetworks([{ id: endpoint.network, name: '' }])
     const asking = Promise.all([
       docker.client.ownerOf(endpoint.network, endpoint.id),
       directory.refresh(),
-      examiner.loadNetworks([{ id: endpoint.network, name: '' }]),
     ]).then(
       ([owner]) => owner,
       (error: unknown) => this.#noteFailure(endpoint, error),
