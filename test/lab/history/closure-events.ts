@@ -9,6 +9,7 @@ import {
   bridgeNames,
   choose,
   containerNameOf,
+  type Direction,
   dockerNameOf,
   drawBridge,
   drawList,
@@ -319,12 +320,14 @@ async function dropDriver(scene: Scene): Promise<void> {
   await world.up()
   await forgetSomehow(scene, ['down'])
   const before = world.application
+  const lostList = ({ name }: Service, direction: Direction) =>
+    asksForList(withoutDefaults(before), name, [direction]) ? [] : undefined
   const services = before.services.map((service) => ({
     ...withoutOverride(service),
     networks: {},
     bridges: [...Object.keys(service.networks), ...(service.bridges ?? [])],
-    // Only the oracle sees this label. It stands for the lists in the override.
-    labels: asksForList(withoutDefaults(before), service.name) ? { egress: [] } : undefined,
+    // Only the oracle sees these labels. They stand for the lists in the override.
+    labels: { ingress: lostList(service, 'ingress'), egress: lostList(service, 'egress') },
   }))
   const bridges = [...before.networks, ...(before.bridges ?? [])]
   expect(scene, { ...before, networks: [], bridges, services })

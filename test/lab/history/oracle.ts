@@ -132,14 +132,18 @@ function attachmentsOf(application: Application, service: string) {
     })
 }
 
-/** Returns whether a service asks for a list in any direction. */
-export function asksForList(application: Application, service: string): boolean {
+/** Returns whether a service asks for a list, by default in any direction. */
+export function asksForList(
+  application: Application,
+  service: string,
+  among: readonly Direction[] = directions,
+): boolean {
   const all = attachmentsOf(application, service)
   const { labels = {} } = serviceOf(application, service) ?? {}
   const isObserved = all.length > 0 ? all.every((one) => one.isObserved) : labels.isObserved
   return (
-    all.some(({ asked }) => asked.length > 0) ||
-    (!isObserved && directions.some((direction) => restricts(labels[direction])))
+    all.some(({ asked }) => among.some((direction) => asked.includes(direction))) ||
+    (!isObserved && among.some((direction) => restricts(labels[direction])))
   )
 }
 
@@ -232,6 +236,12 @@ export function passes(
 
 /** Returns whether a service may look up an external name, if this side has its default route. */
 export function resolves(application: Application, side: Side, domain: string): boolean {
+  // Docker 28 sends the queries from the host, so a closed interface stops them only together with an egress list.
+  if (
+    closedNetworksOf(application, side.service).includes(side.network) &&
+    !asksForList(application, side.service, ['egress'])
+  )
+    return true
   return entriesOf(application, side, 'egress', true).some(
     (entry) => entry.kind === 'any' || entry.kind === 'internet' || hasDomain(entry, domain),
   )
