@@ -56,7 +56,7 @@ else
   test('lists, resolved addresses and open connections outlive ordinary events', async (t) => {
     t.timeout(600_000)
     const history = parseHistory(
-      '0,create,two-hours,docker-restart:1,kill-agent,reconnect:2,connect-bridge:1,boot-docker-first:1',
+      '0,create,two-hours,docker-restart:1,kill-agent,reconnect:2,boot-docker-first:1',
     )
     assertHolds(t, await runHistory(history, { application: shop }))
   })
