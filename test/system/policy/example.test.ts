@@ -173,24 +173,31 @@ for (const version of ['1.29', '2.26', '5'] as const)
     },
   )
 
-test.serial("status reports the driver options that Debian 13's Compose drops", async (t) => {
-  await start()
-  const statusWith = async (version: ComposeVersion, more: object, network: object = {}) => {
-    const networks = { default: { driver_opts: { 'org.midonet.ingress': 'none' } } }
-    const text = JSON.stringify({
-      services: { new: { image, command: 'sleep 1000', networks, ...more } },
-      networks: { default: { driver: 'midonet', ...network } },
-    })
-    t.like(await composeOf(version, text, 'up', '-d'), { code: 0 })
-    await eventually(t, async () => (await engine.midonet('ps')).stdout, /shop-new-1/)
-    const { stdout } = await engine.midonet('status')
-    await composeOf(version, text, 'down', '--timeout', '0')
-    return stdout
-  }
-  const dns = { dns: '169.254.0.53' }
-  t.regex(await statusWith('2.26', dns), /shop-new-1 has no policy.*before 2\.27\.1.*labels/s)
-  t.regex(await statusWith('2.26', {}), /no problems.*without a policy \(shop\)/s)
-  const observed = { driver_opts: { 'org.midonet.observe': 'true' } }
-  for (const text of [await statusWith('2.26', dns, observed), await statusWith('5', dns)])
-    t.true(text.includes('no problems') && !text.includes('2.27.1'), text)
-})
+test.serial(
+  "the driver options that Debian 13's Compose drops cause a refusal or a note",
+  async (t) => {
+    await start()
+    const statusWith = async (version: ComposeVersion, more: object, network: object = {}) => {
+      const networks = { default: { driver_opts: { 'org.midonet.ingress': 'none' } } }
+      const text = JSON.stringify({
+        services: { new: { image, command: 'sleep 1000', networks, ...more } },
+        networks: { default: { driver: 'midonet', ...network } },
+      })
+      const { code, stderr } = await composeOf(version, text, 'up', '-d')
+      if (code === 0)
+        await eventually(t, async () => (await engine.midonet('ps')).stdout, /shop-new-1/)
+      const { stdout } = await engine.midonet('status')
+      await composeOf(version, text, 'down', '--timeout', '0')
+      return code === 0 ? stdout : `refused: ${stderr}`
+    }
+    const dns = { dns: '169.254.0.53' }
+    t.regex(
+      await statusWith('2.26', dns),
+      /^refused.* shop-new-1 .* no policy.*before 2\.27\.1.*labels/s,
+    )
+    t.regex(await statusWith('2.26', {}), /no problems.*without a policy \(shop\)/s)
+    const observed = { driver_opts: { 'org.midonet.observe': 'true' } }
+    for (const text of [await statusWith('2.26', dns, observed), await statusWith('5', dns)])
+      t.true(text.includes('no problems') && !text.includes('2.27.1'), text)
+  },
+)
