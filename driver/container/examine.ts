@@ -178,6 +178,7 @@ export class Examiner {
   async #labelHook(hook: Container, isUrgent: boolean): Promise<Labelled> {
     const sources: HookSources = {
       ...this.#dependencies,
+      store: this.#dependencies.state.store,
       examine: (container) => this.examine(container, isUrgent),
       imageLabelsOf: async (container) => {
         const image = await this.#readImage(container)

@@ -104,7 +104,7 @@ function inheriting(decision: Decision, exposure: Exposure, place: Place, name: 
   )
 }
 
-/** On a network that is open on purpose, the labels are checked but do not apply. */
+/** On a network that is open on purpose, the labels of lists and groups are checked but do not apply. */
 function ownFiltersOf(owner: KnownOwner, place: Place, isUnfiltered: boolean): Decision {
   const lost = lostOptions(owner.remembered, owner.options)
   const restored = Object.keys(lost)
@@ -118,7 +118,8 @@ function ownFiltersOf(owner: KnownOwner, place: Place, isUnfiltered: boolean): D
   const labelled = readLabels(() => readPolicy(user))
   if (isUnfiltered) {
     checkOwnList(own, place.network)
-    return { filters: given, isClosed: false, restored, problems }
+    const policy = { ...own, observes: own.observes ?? labelled.observes }
+    return { filters: { ...given, policy }, isClosed: false, restored, problems }
   }
   const chosen = {
     ingress: own.ingress ?? labelled.ingress,

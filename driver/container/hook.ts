@@ -1,4 +1,6 @@
 /** The labels of a Compose hook. Compose 5.3 to 5.5 gives it the volumes and networks of its service, but no labels. */
+import { policyOptionNames, readBoolean } from '../../names/option-names.ts'
+import type { Reader } from '../../topology/store/store.ts'
 import type { DockerDirectory } from './directory.ts'
 import type { Examined, Labelled } from './examined.ts'
 import { type Container, composeMarks, type Options } from './record.ts'
@@ -7,6 +9,7 @@ import { isEmpty } from './remembered.ts'
 
 /** The sources of a hook's labels. No function rejects. */
 export interface HookSources {
+  readonly store: Reader
   readonly records: Pick<ContainerRecords, 'get' | 'put' | 'existing'>
   readonly directory: Pick<DockerDirectory, 'read'>
   readonly examine: (container: Container) => Promise<Examined>
@@ -20,7 +23,12 @@ export async function withServiceLabels(sources: HookSources, own: Labelled): Pr
   const original = findOriginal(sources, hook)
   if (original === undefined) return (await lacksLabels(sources, hook)) ? refused(own) : own
   const { originOf, imageFailure, exposure } = await sources.examine(original)
-  if (isEmpty(original.labels)) return { ...own, lack: exposure.fault }
+  // Observe mode needs the DNS proxy, which the hook may lack. It must not keep the service from starting.
+  const isTrial =
+    exposure.restricted.length === 0 &&
+    readBoolean(original.labels[policyOptionNames.observe] ?? '') === true &&
+    !hook.networks.some(({ endpoint }) => sources.store.get('endpoint', endpoint)?.usesDnsProxy)
+  if (isEmpty(original.labels) || isTrial) return { ...own, lack: exposure.fault }
   // An image that poses as a hook must not get the labels of another container, which may allow more.
   const imageLabels = await sources.imageLabelsOf(hook)
   if (imageLabels === undefined || composeMarks.hook in imageLabels) return refused(own)

@@ -7,8 +7,11 @@
 
 import { setImmediate } from 'node:timers/promises'
 import { LinkError, type Links } from '../../datapath/link.ts'
+import { unfilteredLabel } from '../../names/option-names.ts'
+import { hostCidr } from '../../topology/cidr.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { otherEndpointsOf } from '../../topology/policy/in-force.ts'
+import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { atStrictest } from '../../topology/policy/stored.ts'
 import { errorMessage } from '../../values/error.ts'
 import { addsFilters, applyDecision, decide, isApplied, repairOf } from '../container/decide.ts'
@@ -69,7 +72,8 @@ export async function joinCall(context: CallContext, body: unknown): Promise<obj
       if (repair !== undefined) context.report(repair)
       nameSync.prepareNames(network, owner.container, id)
     }
-    return joinResponse(context, endpoint, network, link)
+    const routes = proxyRoutes(context, { ...endpoint, sandbox }, network, owner)
+    return { ...joinResponse(context, endpoint, network, link), ...routes }
   })
 }
 
@@ -221,6 +225,24 @@ export function createPair(links: Links, name: string, mac: string, { mtu }: Net
     links.remove(request.peerName)
     links.createVeth(request)
   }
+}
+
+/** A network that is open on purpose may win the default route, but only MidoNet leads to the DNS proxy. */
+function proxyRoutes(
+  { store }: DriverContext,
+  endpoint: Endpoint,
+  network: Network,
+  owner: Owner | Unknown,
+): object {
+  if (!endpoint.usesDnsProxy || owner.container?.labels[unfilteredLabel] === undefined) return {}
+  const hasEgress = (one: Network | undefined) => one?.gatewayMode === 'virtual' && !one.internal
+  const { ipv4 } = gatewaysFor(network, endpoint)
+  // Docker fails on a route that exists, so only the first such network adds it.
+  const isFirst = !otherEndpointsOf(store, endpoint).some((other) =>
+    hasEgress(store.get('network', other.network)),
+  )
+  if (ipv4 === undefined || !hasEgress(network) || !isFirst) return {}
+  return { StaticRoutes: [{ Destination: hostCidr(dnsProxyAddress), RouteType: 0, NextHop: ipv4 }] }
 }
 
 function joinResponse(

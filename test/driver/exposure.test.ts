@@ -62,6 +62,7 @@ const cases: readonly Case[] = [
   ['an exception', { labels: { ...none, unfiltered: 'lan' }, networks: on('red', 'lan') }, { red: { egress: [] }, lan: 'open' }],
   ['an exception by its key', { labels: { ...composeLabels('shop', 'app'), ...none, unfiltered: 'x, front' }, networks: on('red', 'shop_front') }, { red: { egress: [] }, shop_front: 'open' }],
   ['an exception on MidoNet', { labels: { ...none, unfiltered: 'blue' }, networks: on('red', 'blue') }, { red: { egress: [] }, blue: undefined }],
+  ['observe mode beside an exception', { labels: { observe: 'true', unfiltered: 'blue' }, networks: { red: { ...none, observe: 'false' }, blue: none } }, { blue: { egress: [], observes: true } }],
   ['a plain any', { labels: { egress: 'any' }, networks: on('red', 'lan') }, { red: { egress: ['any'] }, lan: 'open' }],
   ['observe mode', { labels: { ...none, observe: 'true' }, networks: on('red', 'lan') }, { red: { egress: [], observes: true }, lan: 'open' }],
   ["a network's observe mode", { labels: none, networks: on('trial', 'lan') }, { trial: { egress: [], observes: true }, lan: 'open' }],
@@ -300,6 +301,15 @@ test('a hook gets the labels of its service, or is refused', async (t) => {
   await world.run('bridged', { labels, volumesFrom, networks: on('lan') })
   await world.clock.advance(10)
   t.false(world.isOpen('bridged', 'lan'))
+})
+
+test('a hook without the DNS proxy starts while its service is only observed', async (t) => {
+  const world = await ContainerWorld.start(t, settings)
+  await world.create('app', { labels: { ...fromFiles('a.yaml'), observe: 'true' } })
+  const hook = { labels: composeLabels('shop', 'app', { hook: 'pre_start' }), volumesFrom: ['app'] }
+  await world.run('bare', { ...hook, lacksProxy: true })
+  await world.run('served', hook)
+  t.deepEqual([world.filtersOf('bare'), world.filtersOf('served')], [undefined, { observes: true }])
 })
 
 test("an image that poses as a service does not get that service's hook refused", async (t) => {

@@ -137,40 +137,51 @@ test.serial('no entry of an egress list opens the forwarder', async (t) => {
   t.false(upstream.names.includes(name))
 })
 
-test.serial('a container with an egress list is refused on a second network', async (t) => {
-  await start()
-  await network('--subnet', '10.7.0.0/24', 'a-bridge')
-  const name = 'second.example.test'
-  // The same address has been allowed a moment ago.
-  await engine.sleeper('before', 'a-bridge', '--ip', '10.7.0.9')
-  t.true(await resolves(engine, 'before'))
-  await engine.mustDocker('rm', '-f', 'before')
-  await engine.mustDocker(
-    'create',
-    '--name',
-    'job',
-    '--network',
-    withList(listed),
-    image,
-    'sh',
-    '-c',
-    `nslookup -type=a ${name} ${dnsProxyAddress}; sleep 1000`,
-  )
-  await engine.mustDocker('network', 'connect', '--ip', '10.7.0.9', 'a-bridge', 'job')
-  await engine.mustDocker('start', 'job')
-  await eventually(t, () => engine.mustDocker('logs', 'job'), /REFUSED/)
-  t.is(await ask('job', name, { transport: 'tcp' }), 'OTHER')
-  t.regex(engine.log('node'), /the DNS forwarder refuses container/)
-  // A running container loses the forwarder when it gets a list.
-  await engine.sleeper('later', 'a-bridge')
-  t.true(await resolves(engine, 'later'))
-  const join = ['--driver-opt', `org.midonet.egress=${listed}`, 'net', 'later']
-  await engine.mustDocker('network', 'connect', ...join)
-  t.is(await ask('later', name), 'OTHER')
-  t.false(upstream.names.includes(name))
-  await engine.mustDocker('network', 'disconnect', 'net', 'later')
-  t.true(await resolves(engine, 'later'))
-})
+test.serial(
+  'the lookups of a container with an egress list stay filtered beside an open bridge',
+  async (t) => {
+    await start()
+    await network('--subnet', '10.7.0.0/24', 'a-bridge')
+    const name = 'second.example.test'
+    const open = '--label=org.midonet.unfiltered=a-bridge'
+    const dropRoute = async (container: string) =>
+      engine.sh(`nsenter -t ${await engine.pidOf(container)} -n ip route delete ${dnsProxyAddress}`)
+    // The same address has been allowed a moment ago.
+    await engine.sleeper('before', 'a-bridge', '--ip', '10.7.0.9')
+    t.true(await resolves(engine, 'before'))
+    await engine.mustDocker('rm', '-f', 'before')
+    await engine.mustDocker(
+      'create',
+      '--name',
+      'job',
+      open,
+      '--network',
+      withList(listed),
+      image,
+      'sh',
+      '-c',
+      `nslookup -type=a ${name} ${dnsProxyAddress}; sleep 1000`,
+    )
+    await engine.mustDocker('network', 'connect', '--ip', '10.7.0.9', 'a-bridge', 'job')
+    await engine.mustDocker('start', 'job')
+    await eventually(t, () => engine.mustDocker('logs', 'job'), /NXDOMAIN/)
+    t.true(await resolves(engine, 'job', listed.replace(/:.*/, '')))
+    // Without its route to the proxy, a query takes the bridge.
+    await dropRoute('job')
+    t.is(await ask('job', name, { transport: 'tcp' }), 'OTHER')
+    t.regex(engine.log('node'), /the DNS forwarder refuses container/)
+    // A running container loses the forwarder when it gets a list.
+    await engine.sleeper('later', 'a-bridge', open)
+    t.true(await resolves(engine, 'later'))
+    const join = ['--driver-opt', `org.midonet.egress=${listed}`, 'net', 'later']
+    await engine.mustDocker('network', 'connect', ...join)
+    await dropRoute('later')
+    t.is(await ask('later', name), 'OTHER')
+    t.false(upstream.names.includes(name))
+    await engine.mustDocker('network', 'disconnect', 'net', 'later')
+    t.true(await resolves(engine, 'later'))
+  },
+)
 
 test.serial('a flood of one container is cut off and leaves the others served', async (t) => {
   await start()

@@ -26,10 +26,12 @@ test('the plugin reports that it needs its setting, and then forwards', async (t
   await eventually(t, () => problemCodes(engine), [])
   const list = 'org.midonet.egress=listed.example.test:80'
   await engine.mustDocker('network', 'create', '-d', 'midonet', '-o', list, 'net')
-  await engine.sleeper('job', 'net')
+  await engine.sleeper('job', 'net', '--label=org.midonet.unfiltered=bridge')
   t.true(await resolves(engine, 'job', 'listed.example.test'))
   t.false(await resolves(engine, 'job'))
   await engine.mustDocker('network', 'connect', 'bridge', 'job')
+  // Without its route to the proxy, a query takes the bridge.
+  await engine.sh(`nsenter -t ${await engine.pidOf('job')} -n ip route delete ${dnsProxyAddress}`)
   const { stdout } = await engine.exec(
     'job',
     'nslookup',

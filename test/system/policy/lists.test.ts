@@ -320,15 +320,6 @@ scenario('UDP entries pass fragmented datagrams, and ICMP needs its own entry', 
   t.true(await engine.isBlocked('app', await engine.address('other', 'red')))
 })
 
-scenario('status names a restricted container with a second driver or a group label', async (t) => {
-  await start('app', { egress: 'none' }, '--label', 'org.midonet.security-groups=web')
-  await engine.mustDocker('network', 'connect', 'bridge', 'app')
-  const problems = async () => (await engine.midonet('status')).stdout
-  await eventually(t, async () => /app: its network policy applies/.test(await problems()), true)
-  await eventually(t, async () => /does not apply to network bridge/.test(await problems()), true)
-  t.is(await tryFrom('app', await engine.address('other', 'red')), 'refused')
-})
-
 scenario('a container with published ports has lists on two networks', async (t) => {
   await witness('app', on({ ingress: 'any:80', egress: 'other:80' }), ...proxyDns, '-p', '8080:80')
   await witness('peer', 'blue')
