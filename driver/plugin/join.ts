@@ -234,14 +234,17 @@ function proxyRoutes(
   network: Network,
   owner: Owner | Unknown,
 ): object {
-  if (!endpoint.usesDnsProxy || owner.container?.labels[unfilteredLabel] === undefined) return {}
+  if (!endpoint.usesDnsProxy || owner.container === undefined) return {}
+  if (!(unfilteredLabel in owner.container.labels)) return {}
   const hasEgress = (one: Network | undefined) => one?.gatewayMode === 'virtual' && !one.internal
   const { ipv4 } = gatewaysFor(network, endpoint)
-  // Docker fails on a route that exists, so only the first such network adds it.
-  const isFirst = !otherEndpointsOf(store, endpoint).some((other) =>
-    hasEgress(store.get('network', other.network)),
-  )
-  if (ipv4 === undefined || !hasEgress(network) || !isFirst) return {}
+  // Among several, the one with the default route must judge the lookups, and only Docker knows which that is.
+  const networks = [
+    ...owner.exposure.interfaces.map(({ id }) => id),
+    ...otherEndpointsOf(store, endpoint).map((other) => other.network),
+  ]
+  const isOnly = !networks.some((id) => id !== network.id && hasEgress(store.get('network', id)))
+  if (ipv4 === undefined || !hasEgress(network) || !isOnly) return {}
   return { StaticRoutes: [{ Destination: hostCidr(dnsProxyAddress), RouteType: 0, NextHop: ipv4 }] }
 }
 
