@@ -131,6 +131,7 @@ test.serial('no query leaves an internal network', async (t) => {
       'create',
       '--name',
       called,
+      '--label=org.midonet.unfiltered=net',
       '--network',
       first,
       'midonet-test',
@@ -158,7 +159,7 @@ test.serial('no query leaves an internal network', async (t) => {
   t.not((await job.ask(name)).rcode, 'SERVFAIL', 'the other network reaches the proxy')
   await engine.mustDocker('rm', '-f', 'job')
 
-  // A network without a list lets the container out anyway, whichever network it joins first.
+  // A network that is open on purpose lets the container out anyway, whichever network it joins first.
   await create('first', 'inner', 'net')
   await create('second', 'net', 'inner')
   await engine.mustDocker('start', 'first', 'second')
