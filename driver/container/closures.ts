@@ -97,6 +97,7 @@ export class Closures {
     while (isCurrent() && !signal.aborted) {
       const isStarting = clock.now() < connectedMs + limits.startMs
       if ((await closure.apply(record, isStarting)) !== 'waiting') break
+      // The pause rejects only when the agent stops, which also ends this loop.
       await pause(this.#scope, limits.searchMs).catch(() => {})
     }
     this.#loop.within(limits.retryMs)

@@ -16,7 +16,8 @@ export class TaskAddresses {
   /** Stores a changed object, and collects the routers that it affects. */
   note({ kind, id, before, value }: Change, touched: Set<string>): void {
     if (kind === 'network') {
-      const [was, now] = [this.#routers.get(id), value?.swarm === true ? value.router : undefined]
+      const was = this.#routers.get(id)
+      const now = value?.swarm === true ? value.router : undefined
       if (now === undefined) this.#routers.delete(id)
       else this.#routers.set(id, now)
       if (was !== now) for (const router of [was, now]) touched.add(router ?? '')
