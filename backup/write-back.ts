@@ -296,6 +296,7 @@ function writeEndpoint(draft: Draft, plan: WriteBackPlan, given: Endpoint): void
   const filtersOf = (reader: Reader, version: Endpoint) => [
     membershipOf(reader, version),
     version.policy,
+    version.checksNames,
   ]
   if (stored && !isDeepStrictEqual(filtersOf(draft, stored), filtersOf(replica, endpoint)))
     deleteEndpoint(draft, id)

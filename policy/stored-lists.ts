@@ -22,6 +22,7 @@ import { describeUnknownList, expandList, type ListReader } from '../topology/po
 import { referrers } from '../topology/referrers.ts'
 import type { Draft, Reader, Revision, Store } from '../topology/store/store.ts'
 import { errorMessage } from '../values/error.ts'
+import { storable } from './job/lists.ts'
 
 const limits = {
   /** The number of stored lists. Every agent has all of them in memory. */
@@ -81,7 +82,8 @@ async function changeList(
     )
   const { value } = await store.transact((draft) => {
     requireClient(change.isAbandoned)
-    return putList(dependencies, draft, { ...change, name, entries })
+    const stored = jobOfNetwork(name) === undefined ? entries : storable(draft, entries)
+    return putList(dependencies, draft, { ...change, name, entries: stored })
   })
   const endpoints = referrers(store, 'endpoint', 'policyList', name)
   await applyStoredLists(store, endpoints).catch((error) => {

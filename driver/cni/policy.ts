@@ -20,6 +20,7 @@ import type { Reader } from '../../topology/store/store.ts'
 import { fieldsOf } from '../../values/fields.ts'
 import { needsDnsProxy } from '../model/policy/dns.ts'
 import { checkPolicy, type PolicySources, resolvePolicy } from '../model/policy/effective.ts'
+import { spelled } from '../model/policy/meaning.ts'
 import { CniError } from './error.ts'
 import { type CniConfig, policyOf } from './request.ts'
 
@@ -66,10 +67,9 @@ export function checkDefaultPolicy(reader: Reader, config: CniConfig): void {
 }
 
 /** Describes the first key in which an endpoint's policy differs from the requested one, if any. */
-export function findPolicyDifference(
-  { policy, writtenPolicy }: Endpoint,
-  wanted: Policy,
-): string | undefined {
+export function findPolicyDifference(endpoint: Endpoint, requested: Policy): string | undefined {
+  const { policy, writtenPolicy } = endpoint
+  const wanted = spelled(requested, endpoint)
   const written = writtenPolicy?.isHostDefault
     ? { ingress: writtenPolicy.ingress, egress: undefined }
     : (writtenPolicy ?? policy)

@@ -12,6 +12,7 @@ import { requireNetwork } from '../model/endpoint/endpoint.ts'
 import { hasFilters, hold, refilter, withFilters } from '../model/endpoint/refilter.ts'
 import { isHeld } from '../model/policy/hold.ts'
 import { hostAddressesOf } from '../model/policy/host-peers.ts'
+import { meaningFor } from '../model/policy/meaning.ts'
 import { missingGroups } from '../model/policy/security-group.ts'
 import { BypassError } from './exposure.ts'
 import { type Decision, filtersOf, type KnownOwner, type Place, reasonOf } from './filters.ts'
@@ -116,6 +117,7 @@ function placeOf({ store, defaultEgress }: State, { endpoint, isRunning }: Subje
     otherLists: otherEndpointsOf(store, endpoint)
       .filter((other) => !isHeld(store, other.id))
       .map((other) => other.writtenPolicy ?? other.policy ?? {}),
+    meaning: meaningFor(store, endpoint),
     opensEgress: (groups) => groups.length > 0 && !groupsRestrictEgress(store, groups),
   }
 }

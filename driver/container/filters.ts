@@ -13,6 +13,7 @@ import type { Network } from '../../topology/model.ts'
 import { findUncovered } from '../../topology/policy/cover.ts'
 import { type Direction, directions } from '../../topology/policy/entry.ts'
 import { hasLists, type Policy } from '../../topology/policy/list.ts'
+import { currentMeaning, type Meaning, spell } from '../../topology/policy/name-check.ts'
 import { errorMessage } from '../../values/error.ts'
 import { DriverError } from '../error.ts'
 import { bypassesGroups } from '../model/endpoint/endpoint.ts'
@@ -36,6 +37,8 @@ export interface Place {
   readonly defaultEgress: readonly string[] | undefined
   /** The lists of the container on its other networks, as written. */
   readonly otherLists: readonly Policy[]
+  /** The meaning of its egress lists, if the container may have started before the upgrade. */
+  readonly meaning?: Meaning
   /** Returns whether security groups together allow all egress. */
   readonly opensEgress: (groups: readonly string[]) => boolean
 }
@@ -214,7 +217,7 @@ function listOfImage(
   image: Options,
   direction: Direction,
   given: Filters,
-  { network, otherLists }: Place,
+  { network, otherLists, meaning = currentMeaning }: Place,
 ): readonly string[] | undefined {
   const key = policyOptionNames[direction]
   const text = image[key]
@@ -223,10 +226,11 @@ function listOfImage(
   if (text === undefined) return undefined
   const read = () => readLabels(() => readPolicy({ [key]: text }), "the image's label")[direction]
   const list = (option === undefined ? read() : readOrUndefined(read)) ?? []
-  const isInForce = option === undefined || others.some((other) => `${other}` === `${list}`)
+  const stored = spell(list, meaning)
+  const isInForce = option === undefined || others.some((other) => `${other}` === `${stored}`)
   const here = policyAsWritten(given, network)[direction]
   for (const bound of isInForce ? [here, ...others] : []) {
-    const entry = bound && findUncovered(list, bound, direction)
+    const entry = bound && findUncovered(list, bound, direction, meaning)
     if (entry !== undefined)
       reject(
         `the label ${key} comes from the image, and its entry "${entry}" would allow more than the container's ` +

@@ -14,6 +14,7 @@ import type { Endpoint, PolicyList } from '../../topology/model.ts'
 import { EntryError } from '../../topology/policy/entry.ts'
 import { groupsRestrictEgress } from '../../topology/policy/groups.ts'
 import { referencesIn } from '../../topology/policy/list.ts'
+import { spell } from '../../topology/policy/name-check.ts'
 import { expandList, expansionOf } from '../../topology/policy/stored.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Change, Reader } from '../../topology/store/store.ts'
@@ -115,13 +116,15 @@ function findUnusableDefault(reader: Reader, defaultEgress: readonly string[]): 
 /** Returns why an endpoint has external connectivity with neither the host's default nor a filter of its own. */
 function gapOf(
   reader: Reader,
-  { network: id, policy, writtenPolicy, securityGroups, groupsLabel }: Endpoint,
+  { network: id, policy, writtenPolicy, securityGroups, groupsLabel, checksNames }: Endpoint,
   defaultEgress: readonly string[],
 ): DefaultGap | undefined {
   const network = reader.get('network', id)
   if (network === undefined || network.internal) return undefined
-  if (writtenPolicy?.isHostDefault)
-    return `${writtenPolicy.egress}` === `${defaultEgress}` ? undefined : 'started'
+  if (writtenPolicy?.isHostDefault) {
+    const wanted = spell(defaultEgress, { checksNames })
+    return `${writtenPolicy.egress}` === `${wanted}` ? undefined : 'started'
+  }
   // Observe mode denies nothing with the default either.
   if (policy?.egress !== undefined || policy?.observes === true) return undefined
   if (network.gatewayMode === 'docker') return 'gateway'

@@ -14,7 +14,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import { dnsProxyAddress, entriesOf } from '../../topology/policy/list.ts'
 import { errorMessage } from '../../values/error.ts'
 import { Jobs } from './jobs.ts'
-import { policyOptionsOf, readJobLists, removeEndedLists } from './lists.ts'
+import { policyOptionsOf, readJobLists, removeEndedLists, storable } from './lists.ts'
 import { addressesIn } from './subnet.ts'
 import { findWarnings } from './warnings.ts'
 
@@ -67,7 +67,7 @@ export function startJobs(
         .start(id, { name, needed, optionsFor })
         .catch(rethrowRefusal)
       await store.transact((draft) =>
-        draft.put('policyList', { id: jobNetworkName(id), entries: [...stored] }),
+        draft.put('policyList', { id: jobNetworkName(id), entries: storable(draft, stored) }),
       )
       const { gateway } = addressesIn(subnet)
       const controlPaths = controlPathsOf(settings)

@@ -8,8 +8,10 @@ import { jobNetworkName, jobOfNetwork } from '../../names/job.ts'
 import { policyOptionNames } from '../../names/option-names.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
+import { outdatedHosts } from '../../topology/host-format.ts'
 import { EntryError, parseEntry } from '../../topology/policy/entry.ts'
 import { formatList, isReference, parseList, parseWords } from '../../topology/policy/list.ts'
+import { spell } from '../../topology/policy/name-check.ts'
 import { expandList } from '../../topology/policy/stored.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Change, Reader, Store } from '../../topology/store/store.ts'
@@ -48,6 +50,14 @@ export function readJobLists(reader: Reader, request: JobRequest): JobLists {
     const option = request.allow.length === 0 ? '--allow-file' : '--allow'
     throw new ApiError('INVALID_REQUEST', `${option}: ${error.message}`)
   }
+}
+
+/**
+ * Returns the entries for a job's stored list. Beside an agent of version 0.3.0, a plain entry means what `/tcp` does,
+ * and unlike other stored lists, this one serves no container that starts after the upgrade.
+ */
+export function storable(reader: Reader, entries: readonly string[]): string[] {
+  return spell(entries, { checksNames: outdatedHosts(reader).length === 0 })
 }
 
 /** Returns the policy options of a job's network. */

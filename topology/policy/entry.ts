@@ -4,6 +4,7 @@
  *   PEER[:PORT[-PORT]][/PROTOCOL]
  *   DNS-NAME:PORT[-PORT]/tls
  *
+ * A DNS name checks the TLS server name on TCP port 443, unless `/tcp` is written (name-check.ts).
  * Endpoints store each entry in its canonical text, which is also the text that diagnostics quote.
  */
 import { blockOf, formatAddress, formatBlock, parseAddress, parseBlock } from '../cidr.ts'
@@ -35,8 +36,25 @@ export interface PolicyEntry {
   readonly protocol: (typeof protocols)[number] | undefined
   /** The server's ports, or undefined for all ports. */
   readonly ports: { readonly first: number; readonly last: number } | undefined
-  /** Set if the TLS server name must match the peer, which is a DNS name. The protocol is then TCP. */
+  /** Set by `/tls`. The peer is then a DNS name, and the protocol is TCP. */
   readonly isTls?: true
+  /** Set by `/tcp`, if the entry would check the TLS server name without it. */
+  readonly isUnchecked?: true
+}
+
+/** The port on which a DNS name checks the TLS server name by default. */
+export const httpsPort = 443
+
+/** Returns whether an entry is a DNS name that includes TCP port 443. */
+export function isHttpsName({ peer, protocol = 'tcp', ports }: PolicyEntry): boolean {
+  const { first = httpsPort, last = httpsPort } = ports ?? {}
+  return peer.kind === 'dns' && protocol === 'tcp' && first <= httpsPort && httpsPort <= last
+}
+
+/** Returns an entry as `/tcp` makes it, so that it allows every server name. */
+export function asUnchecked({ peer, ports }: PolicyEntry): PolicyEntry {
+  const entry = { peer, protocol: 'tcp', ports } as const
+  return isHttpsName(entry) ? { ...entry, isUnchecked: true } : entry
 }
 
 /** An entry that cannot be parsed. The message says what to write instead. */
@@ -117,9 +135,11 @@ function readEntry(text: string, direction: Direction): PolicyEntry {
     throw new EntryError(`the peer is missing; to allow every peer, write any/${peerText}`)
   const rest = text.slice(address.length - (portText === undefined ? 0 : portText.length + 1))
   const peer = parsePeer(peerText, rest, direction)
-  if (portText === undefined) return { peer, protocol, ports: undefined }
-  if (protocol === 'icmp') throw new EntryError(`ICMP has no ports; write ${peerText}/icmp`)
-  return { peer, protocol: protocol ?? 'tcp', ports: parsePorts(portText, formatPeer(peer, true)) }
+  if (protocol === 'icmp' && portText !== undefined)
+    throw new EntryError(`ICMP has no ports; write ${peerText}/icmp`)
+  const ports = portText === undefined ? undefined : parsePorts(portText, formatPeer(peer, true))
+  const entry = { peer, protocol: protocol ?? (ports && 'tcp'), ports }
+  return protocol === 'tcp' ? asUnchecked(entry) : entry
 }
 
 function parseTlsEntry(
@@ -139,21 +159,22 @@ function parseTlsEntry(
     throw new EntryError(`/tls checks only the servers in an egress list; ${unchecked}`)
   if (peer.kind !== 'dns')
     throw new EntryError(`/tls compares the server name with a DNS name; ${unchecked}`)
-  throw new EntryError(`/tls needs a port; write ${formatEntry(entry)}/tls`)
+  throw new EntryError(`/tls needs a port; write ${formatEntry(entry)}`)
 }
 
 function describeSuffix(address: string, suffix: string): string {
   const rule = 'an entry has no path, and the protocol must be tcp, tls, udp, sctp or icmp'
   const withPort = splitPort(address)[1] === undefined ? `${address}:443` : address
-  if (/^(tsl|ssl|https)$/.test(suffix)) return `${rule}; write ${withPort}/tls`
+  if (/^(tsl|ssl|https)$/.test(suffix))
+    return `${rule}; write ${withPort}${withPort.endsWith(`:${httpsPort}`) ? '' : '/tls'}`
   return /\w/.test(address) ? `${rule}; to allow the whole server, write ${withPort}` : rule
 }
 
 /** Returns the canonical text of an entry. */
-export function formatEntry({ peer, protocol, ports, isTls }: PolicyEntry): string {
+export function formatEntry({ peer, protocol, ports, isTls, isUnchecked }: PolicyEntry): string {
   if (ports === undefined) return `${formatPeer(peer)}${protocol ? `/${protocol}` : ''}`
   const range = ports.first === ports.last ? ports.first : `${ports.first}-${ports.last}`
-  const suffix = isTls ? '/tls' : protocol === 'tcp' ? '' : `/${protocol}`
+  const suffix = isTls ? '/tls' : protocol === 'tcp' && !isUnchecked ? '' : `/${protocol}`
   return `${formatPeer(peer, true)}:${range}${suffix}`
 }
 

@@ -26,8 +26,8 @@ export function isLongList(list: readonly string[] | undefined): boolean {
 }
 
 /** Returns a text that is equal for entries that differ only in their peers. */
-export function serviceOf({ protocol, ports, isTls }: PolicyEntry): string {
-  return `${protocol} ${ports?.first} ${ports?.last} ${isTls}`
+export function serviceOf({ protocol, ports, isTls, isUnchecked }: PolicyEntry): string {
+  return `${protocol} ${ports?.first} ${ports?.last} ${isTls} ${isUnchecked}`
 }
 
 /** Returns the limit that a canonical list exceeds, with a remedy, or undefined. */

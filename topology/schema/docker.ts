@@ -163,6 +163,11 @@ export const endpointSchema = z.strictObject({
       isHostDefault: z.literal(true).optional(),
     })
     .optional(),
+  /**
+   * The plain DNS names of the egress list check the TLS server name. It is absent if the container has started under
+   * or beside an agent of version 0.3.0, which cannot read this field.
+   */
+  checksNames: z.literal(true).optional(),
   /** The container sends its DNS queries to the agent's proxy. */
   usesDnsProxy: z.boolean().optional(),
   /** Present if CNI ADD created the endpoint. It identifies the container and its allocated addresses. */

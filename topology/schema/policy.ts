@@ -110,9 +110,7 @@ export const conditionSchema = z.strictObject({
     .min(1)
     .max(255)
     .optional()
-    .describe(
-      'The TLS server name of an egress entry with /tls. Only the rules of egress lists have it.',
-    ),
+    .describe('The TLS server name of an egress entry. Only the rules of egress lists have it.'),
   dnsNames: z
     .strictObject({ names: z.array(z.string().max(255)).min(1), isTls: z.boolean() })
     .optional()

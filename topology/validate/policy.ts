@@ -19,7 +19,7 @@ export function checkCondition(owner: string, condition: Condition): void {
   if (condition.serverName !== undefined)
     throw invalidField(
       owner,
-      'condition.serverName: only egress lists can match the server name; use an entry such as NAME:443/tls',
+      'condition.serverName: only egress lists can match the server name; use an entry such as NAME:443',
     )
   if (condition.dnsNames !== undefined)
     throw invalidField(

@@ -13,6 +13,7 @@ import { claimsOf, referenceMark, referencesOf } from '../references.ts'
 import { isEphemeral } from '../schema/host.ts'
 import type { Indexed } from '../store/objects.ts'
 import type { Change, Entry } from '../store/store.ts'
+import { checkFormat } from './format.ts'
 import { checkObject, dependentsOf } from './object.ts'
 import { checkPoolOverlap } from './pool.ts'
 
@@ -45,6 +46,7 @@ function checkPut(entry: Entry, change: Change, outcome: Indexed): void {
   checkReferences(entry, outcome)
   checkClaims(entry, outcome)
   checkObject(entry, outcome)
+  checkFormat(change, outcome)
   if (change.kind === 'pool' && change.value?.subnet !== change.before?.subnet) {
     if (change.value !== undefined) checkPoolOverlap(change.value, outcome)
   }

@@ -21,6 +21,7 @@ import { subnetOf } from '../network/subnet.ts'
 import { checkPolicy, type PolicySources, resolvePolicy } from '../policy/effective.ts'
 import { releaseHoldChains } from '../policy/hold.ts'
 import type { HostAddresses } from '../policy/host-peers.ts'
+import { withMeaning } from '../policy/meaning.ts'
 import { leavePeerGroups } from '../policy/peers.ts'
 import { putPolicy, releasePolicy, renewLists } from '../policy/policy.ts'
 import { joinGroups, leaveGroups, renewGroups } from '../policy/security-group.ts'
@@ -92,7 +93,7 @@ function chooseMac(draft: Draft, { bridge }: Network, plan: EndpointPlan): strin
 export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
   const network = requireNetwork(draft, plan.network)
   const mac = chooseMac(draft, network, plan)
-  const endpoint: Endpoint = {
+  const endpoint = withMeaning(draft, {
     id: plan.id,
     network: network.id,
     host: plan.host,
@@ -104,7 +105,7 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
     ...(plan.allowedAddresses !== undefined && { allowedAddresses: [...plan.allowedAddresses] }),
     ...resolvePolicy(draft, plan, network),
     ...(plan.usesDnsProxy === true && { usesDnsProxy: true }),
-  }
+  })
   const existing = draft.get('endpoint', plan.id)
   if (existing !== undefined) {
     if (isSame(existing, endpoint)) return existing
@@ -250,9 +251,10 @@ export function bindEndpoint(
   name: string,
   sandbox: string | undefined,
 ): void {
-  const bound = { ...endpoint, interface: name, ...(sandbox !== undefined && { sandbox }) }
+  const joined = { ...endpoint, interface: name, ...(sandbox !== undefined && { sandbox }) }
+  const others = otherEndpointsOf(draft, joined)
+  const bound = others.length > 0 ? withMeaning(draft, joined) : joined
   draft.put('endpoint', bound)
-  const others = otherEndpointsOf(draft, bound)
   if (others.length > 0) renewLists(draft, [bound, ...others])
   bindPort(draft, { id: endpoint.id, host: endpoint.host, interface: name })
 }

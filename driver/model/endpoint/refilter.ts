@@ -8,6 +8,7 @@ import type { EndpointOptions } from '../options/options.ts'
 import { policyAsWritten, resolvePolicy } from '../policy/effective.ts'
 import { isHeld, putHoldChains, releaseHoldChains } from '../policy/hold.ts'
 import type { HostAddresses } from '../policy/host-peers.ts'
+import { spelled, withMeaning } from '../policy/meaning.ts'
 import { putPolicy, releasePolicy, renewLists } from '../policy/policy.ts'
 import { joinGroups, leaveGroups, missingGroups, requireChain } from '../policy/security-group.ts'
 import { bypassesGroups, checkOptions, requireNetwork } from './endpoint.ts'
@@ -26,8 +27,9 @@ type PortFilters = Pick<Port, 'inboundChain' | 'outboundChain' | 'portGroups'>
 export function hasFilters(reader: Reader, endpoint: Endpoint, filters: Filters): boolean {
   const { id, policy, writtenPolicy, securityGroups = [], groupsLabel } = endpoint
   const network = requireNetwork(reader, endpoint.network)
+  const wanted = spelled(policyAsWritten(filters, network), endpoint)
   return (
-    isDeepStrictEqual(policyAsWritten(filters, network), { ...policy, ...writtenPolicy }) &&
+    isDeepStrictEqual(wanted, { ...policy, ...writtenPolicy }) &&
     `${groupsOf(reader, filters)}` === `${securityGroups}` &&
     filters.groupsLabel === groupsLabel &&
     hasRatePolicy(reader, id, withDefaults(filters.rates, readRates(network.options)))
@@ -39,11 +41,11 @@ export function withFilters(reader: Reader, endpoint: Endpoint, filters: Filters
   const network = requireNetwork(reader, endpoint.network)
   const { groupsLabel } = filters
   const groups = groupsOf(reader, filters)
-  const next = {
+  const next = withMeaning(reader, {
     ...withoutFilters(endpoint),
     ...resolvePolicy(reader, filters, network),
     ...(groups.length > 0 && { securityGroups: [...groups] }),
-  }
+  })
   for (const name of groups) requireChain(reader, name)
   checkOptions(network, next)
   checkRates(withDefaults(filters.rates, readRates(network.options)), bypassesGroups(network))

@@ -2,7 +2,8 @@
  * Network policies in the topology. Each list becomes a chain on the container's port:
  *
  *   accept replies, ARP and neighbor discovery ▸ accept each entry ▸ accept what a load balancer has admitted
- *   ▸ accept the external entries of the container's other lists ▸ reject egress, or drop ingress
+ *   ▸ accept the external entries of the container's other lists ▸ accept each entry with its TLS server name
+ *   ▸ reject egress, or drop ingress
  *
  * Container names, DNS names and `host` are address groups, and `internet` is a jump (peers.ts and
  * host-peers.ts). A chain's id is the hash of its content, so replicas share it. The last port to leave deletes it.
@@ -34,6 +35,7 @@ import {
 import { hasLongList, policyInForce } from '../../../topology/policy/in-force.ts'
 import { entriesOf, hasLists, serviceOf } from '../../../topology/policy/list.ts'
 import { localContainerAddresses } from '../../../topology/policy/local-containers.ts'
+import { checkedPortsOf, checksAll, type Meaning } from '../../../topology/policy/name-check.ts'
 import { hostCidrsOf } from '../../../topology/policy/names.ts'
 import { writtenListsOf } from '../../../topology/policy/stored.ts'
 import { referenceMark, referencesOf } from '../../../topology/references.ts'
@@ -106,6 +108,12 @@ function putList(draft: Draft, plan: ListPlan): string {
     : entries.map((parsed, entry) => ({ ...parsed, entry }))
   const ownCount = policy[direction].length
   const own = all.filter(({ entry }) => entry < ownCount)
+  const unchecked = (some: readonly IndexedEntry[]) =>
+    some.filter((entry) => !checksAll(entry, endpoint))
+  const checked = all.flatMap((entry): IndexedEntry | [] => {
+    const ports = checkedPortsOf(entry, endpoint)
+    return ports === undefined ? [] : { ...entry, protocol: 'tcp', ports, isTls: true }
+  })
   const aliases = own.flatMap((entry) => {
     const peer = entry.names === undefined ? containerPeerOf(entry.peer) : undefined
     // Docker resolves an alias without the proxy, and such a container would be open under any server name.
@@ -113,15 +121,11 @@ function putList(draft: Draft, plan: ListPlan): string {
   })
   const lines: readonly ListLine[] = [
     ...preambleOf(network).map((line) => ({ line })),
-    ...listLines([...own.filter(({ isTls }) => !isTls), ...aliases], plan),
+    ...listLines([...unchecked(own), ...aliases], plan),
     ...(direction === 'ingress' && all.length > 0 ? admittedBy(network) : []).map((line) => ({
       line,
     })),
-    ...sharedLines(
-      all.slice(own.length),
-      all.filter(({ isTls }) => isTls),
-      plan,
-    ),
+    ...sharedLines(unchecked(all.slice(own.length)), checked, plan),
     { line: [undefined, denials[direction]] },
   ]
   // Containers that get equal entries from different stored lists do not share a chain, so that a rule has one origin.
@@ -168,7 +172,7 @@ function listLines(entries: readonly IndexedEntry[], plan: ListPlan): readonly L
 
 /**
  * An entry of another network's list opens the outside and the host, but not the containers of this network. The
- * entries with `/tls` come last, so that a connection that another entry allows is not read.
+ * checks of server names come last, so that a connection that another entry allows is not read.
  */
 function sharedLines(
   entries: readonly IndexedEntry[],
@@ -198,10 +202,7 @@ function sharedLines(
     ),
   )
   return [
-    ...listLines(
-      [...entries.filter((entry) => !isWide(entry) && !entry.isTls), ...viaGateways],
-      plan,
-    ),
+    ...listLines([...entries.filter((entry) => !isWide(entry)), ...viaGateways], plan),
     ...checkedOnLink,
     ...link.map((is): ListLine => ({ line: [peerWithin(direction, is), denials[direction]] })),
     ...listLines(wide, plan),
@@ -239,20 +240,39 @@ function admittedBy(network: Network): readonly Line[] {
   )
 }
 
-function linesOf(
-  { peer, protocol, ports, isTls, names }: IndexedEntry,
-  plan: ListPlan,
-): readonly Line[] {
-  const services: Condition[] =
-    protocol === undefined
-      ? [{}]
-      : protocolNumbers[protocol].map((is) => ({
-          protocol: { is },
-          ...(ports && { dstPorts: { is: ports } }),
-          ...(isTls && !names && peer.kind === 'dns' && { serverName: peer.name }),
-        }))
+/** Returns the conditions for the protocols and ports of an entry, except for the port that a plain entry checks. */
+function servicesOf(entry: IndexedEntry, meaning: Meaning): readonly Condition[] {
+  const { peer, protocol, ports, isTls, names } = entry
+  const checked = isTls ? undefined : checkedPortsOf(entry, meaning)
+  if (checked !== undefined) return servicesAround(ports, checked)
+  if (protocol === undefined) return [{}]
+  const services = protocolNumbers[protocol].map((is) => ({
+    protocol: { is },
+    ...(ports && { dstPorts: { is: ports } }),
+    ...(isTls && !names && peer.kind === 'dns' && { serverName: peer.name }),
+  }))
   // The later fragments of a datagram have no ports. The receiver cannot use them without the first one.
-  if (protocol === 'udp') services.push({ fragments: 'nonHeader' })
+  return protocol === 'udp' ? [...services, { fragments: 'nonHeader' }] : services
+}
+
+type Ports = NonNullable<PolicyEntry['ports']>
+
+function servicesAround(ports: Ports | undefined, checked: Ports): readonly Condition[] {
+  const tcp = { is: protoTcp }
+  if (ports === undefined)
+    return [
+      { protocol: { ...tcp, not: true } },
+      { protocol: tcp, dstPorts: { is: checked, not: true } },
+    ]
+  return [
+    { first: ports.first, last: checked.first - 1 },
+    { first: checked.last + 1, last: ports.last },
+  ].flatMap((is) => (is.first <= is.last ? { protocol: tcp, dstPorts: { is } } : []))
+}
+
+function linesOf(entry: IndexedEntry, plan: ListPlan): readonly Line[] {
+  const { peer, isTls, names } = entry
+  const services = servicesOf(entry, plan.endpoint)
   const action =
     peer.kind === 'internet'
       ? ({ kind: 'jump', chain: internetChainId(plan.endpoint.host, plan.direction) } as const)
