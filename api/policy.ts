@@ -71,6 +71,8 @@ export interface EntryInForce {
   readonly matches?: readonly { readonly address: string; readonly name?: string }[]
   /** The number of all matches. */
   readonly matchCount?: number
+  /** The TCP ports on which the entry checks the TLS server name. */
+  readonly checkedPorts?: { readonly first: number; readonly last: number }
   /** The network in whose list the entry is written, if it is another network of the container. */
   readonly from?: string
   /** The name of the stored list from which the entry comes. */

@@ -1,7 +1,9 @@
 /** The entries that would allow what a list has denied. The commands use the same conversion. */
 import type { TopologyView } from '../api/console-view.ts'
 import type { Connection, Peer } from '../api/inspect-view.ts'
-import { type Direction, formatEntry, matchesName } from '../topology/policy/entry.ts'
+import { type Direction, formatEntry, formatPeer, matchesName } from '../topology/policy/entry.ts'
+import { entriesOf as listedEntries } from '../topology/policy/list.ts'
+import { checksPort, currentMeaning } from '../topology/policy/name-check.ts'
 import { entriesOf, listFor, type NamedConnection, type Neighbor } from '../traffic/entries.ts'
 
 type Container = TopologyView['containers'][number]
@@ -47,10 +49,13 @@ function nameConnection(subject: Subject, connection: Connection): NamedConnecti
   if (protocol === undefined || (protocol !== 'icmp' && port === 0)) return undefined
   const [own, peer, address] =
     direction === 'egress' ? [client, server, dst] : [server, client, src]
-  // If a `/tls` entry has the name already, the client has not sent it.
-  const isListed = list.some(
-    (entry) => entry.endsWith(`:${port}/tls`) && matchesName(entry.replace(/:.*/, ''), name),
+  // If an entry checks the name already, the client has not sent it.
+  const isListed = listedEntries({ [direction]: list }, direction).some(
+    (entry) =>
+      checksPort(entry, currentMeaning, port) &&
+      dnsNames?.some((known) => matchesName(formatPeer(entry.peer), known)),
   )
+  const serverName = isListed ? '' : name
   return {
     direction,
     protocol,
@@ -59,7 +64,7 @@ function nameConnection(subject: Subject, connection: Connection): NamedConnecti
     keyword: peer.type === 'host' || peer.type === 'gateway' ? 'host' : undefined,
     neighbor: nameNeighbor(subject, own, peer, address),
     dnsNames: direction === 'egress' ? dnsNames : [],
-    serverName: causeCode === 'server-name' && !isListed ? name : undefined,
+    serverName: causeCode === 'server-name' ? serverName : undefined,
   }
 }
 

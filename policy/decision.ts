@@ -169,7 +169,8 @@ export function listStepText(
   if (rule === undefined || origin === undefined) return undefined
   if (rule.action.kind === 'drop' || rule.action.kind === 'reject')
     return [`${list}: no entry matches in ${quoteList(origin.list)}`]
-  const proviso = origin.entry?.endsWith('/tls') ? ', if the TLS server name matches' : ''
+  const { serverName, dnsNames } = rule.condition ?? {}
+  const proviso = serverName || dnsNames?.isTls ? ', if the TLS server name matches' : ''
   if (origin.entry !== undefined)
     return accepts(step, typedSteps[at + 1])
       ? [`${list}: allowed by ${quoteEntry(origin)}${proviso}`]

@@ -24,6 +24,7 @@ import {
 import { hostGroupId, peerGroupId } from '../topology/policy/ids.ts'
 import { findBypassed, hasLongList, sharedEntriesOf } from '../topology/policy/in-force.ts'
 import { referencesIn } from '../topology/policy/list.ts'
+import { checkedPortsOf } from '../topology/policy/name-check.ts'
 import { localityOf, mayOpen } from '../topology/policy/names.ts'
 import { storedListOf } from '../topology/policy/stored.ts'
 import { referrers } from '../topology/referrers.ts'
@@ -193,18 +194,21 @@ function describeList(
   const sourceOf = storedListOf(reader, place.endpoint, direction)
   return [...own.map((text) => ({ text, network: undefined })), ...shared].map(
     ({ text, network }) => {
-      const { peer, isTls } = parseEntry(text, direction)
+      const entry = parseEntry(text, direction)
+      const { peer, isTls } = entry
       const alias =
         hasAliases && peer.kind === 'dns' && network === undefined && !isTls
           ? containerPeerOf(peer)
           : undefined
       const aliased = (alias && matchesOf(dependencies, place, alias)) ?? []
       const all = aliased.length > 0 ? aliased : matchesOf(dependencies, place, peer)
+      const checkedPorts = aliased.length > 0 ? undefined : checkedPortsOf(entry, place.endpoint)
       const storedList = sourceOf(text)
       return {
         entry: text,
         kind: peer.kind,
         ...(all && { matches: all.slice(0, matchesMax), matchCount: all.length }),
+        ...(checkedPorts && { checkedPorts }),
         ...(network !== undefined && { from: displayName(network, names) }),
         ...(storedList !== undefined && { storedList }),
       }

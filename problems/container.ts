@@ -89,6 +89,15 @@ export const containerProblems = {
   ) =>
     `container ${p.container}: the ${p.direction} entry "${p.entry}" on network ${p.network} matches containers ` +
     `of the projects ${p.projects.join(', ')}; write a name that only one of them has, such as ${p.instead}`,
+  'server-name-unchecked': (
+    p: Container & { example: string; hosts: readonly string[]; version: string },
+  ) =>
+    `container ${p.container}: egress entries such as ${p.example} do not check the TLS server name, because host ` +
+    `${p.hosts.join(', ')} runs version ${p.version}; upgrade all hosts, and then ${restart(p)}`,
+  'server-name-missing': (p: Container & { entry: string; port: number; instead: string }) =>
+    `container ${p.container}: the egress entry "${p.entry}" has denied a connection to port ${p.port}, because it ` +
+    `had no TLS server name; let the client send the name, or write ${p.instead}, ` +
+    'which allows all sites on the address',
   'network-options-ignored': (p: { network: string; options: readonly string[] }) =>
     `network ${p.network}: ${p.options.join(', ')} has no effect, because it has another driver; ${useDriver}`,
   'options-ignored': (p: Attachment & { options: readonly string[] }) =>

@@ -53,7 +53,7 @@ export type DenyReason =
       /** The entry that the ingress list lacks, if NAT has hidden the client so that its name would not match. */
       readonly ingressEntry?: string
     }
-  /** The address and port are those of an entry with `/tls`. `name` is empty if the client has sent none. */
+  /** The address and port are those of an entry that checks the name. `name` is empty if none was sent. */
   | { readonly code: 'server-name'; readonly name: string }
   /** Docker has not resolved the name of a listed container. `network` is that of a `NAME@NETWORK` entry. */
   | { readonly code: 'peer-not-found'; readonly name: string; readonly network: string | undefined }
@@ -242,7 +242,7 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
         : `${listsText(cause, named)}; through a published port, the client is ${cause.ingressEntry}`
     case 'server-name':
       return cause.name === ''
-        ? 'its egress entry has /tls, but the connection has no TLS server name'
+        ? 'its egress entry checks the TLS server name, but the connection has none'
         : `the TLS server name ${cause.name} is not in its egress list for this address`
     case 'peer-not-found':
       return cause.network === undefined

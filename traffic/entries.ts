@@ -10,6 +10,7 @@ import type { PolicyNote } from '../api/policy.ts'
 import { hostCidr } from '../topology/cidr.ts'
 import { groupBy } from '../topology/group-by.ts'
 import {
+  asUnchecked,
   type Direction,
   formatEntry,
   type Peer,
@@ -18,6 +19,7 @@ import {
 } from '../topology/policy/entry.ts'
 import { isCanonicalEntry, limits as listLimits } from '../topology/policy/list.ts'
 import { isLocalContainerAddress } from '../topology/policy/local-containers.ts'
+import { checksAll, currentMeaning } from '../topology/policy/name-check.ts'
 import { mayOpen } from '../topology/policy/names.ts'
 
 const limits = {
@@ -44,8 +46,9 @@ export interface NamedConnection extends Pick<PolicyEntry, 'protocol' | 'ports'>
   readonly address: string
   readonly keyword?: 'host' | 'internet' | undefined
   readonly neighbor?: Neighbor | undefined
-  /** The names that the client has resolved to the address, and the TLS server name that it has sent. */
+  /** The names that the client has resolved to the address. */
   readonly dnsNames?: readonly string[] | undefined
+  /** The TLS server name that it has sent. Empty if it has sent anything else, and undefined if that is unknown. */
   readonly serverName?: string | undefined
 }
 
@@ -114,14 +117,20 @@ export function entriesOf(connection: NamedConnection): readonly PolicyEntry[] {
   const peers = dnsNames
     .filter((name) => address === '' || mayOpen(name, address, 'remote'))
     .map((name) => ({ kind: 'dns', name }) as const)
-  // An entry with `/tls` would not open an address that the client has from elsewhere.
-  const [withTls] = exact(peers.filter(({ name }) => name === serverName))
-  if (withTls !== undefined) return [{ ...withTls, isTls: true }]
+  // The entry of the server name would not open an address that the client has from elsewhere.
+  const [sent] = exact(peers.filter(({ name }) => name === serverName))
+  if (sent !== undefined) return [asChecked(sent)]
   // Other packets do not show which of the names of an address the client has used.
-  const resolved = exact(peers)
+  const resolved = serverName === undefined ? exact(peers) : exact(peers).map(asUnchecked)
   return resolved.length > 0 || address === ''
     ? resolved
     : exact([{ kind: 'cidr', cidr: hostCidr(address) }])
+}
+
+/** Returns the shortest form of a DNS name's TCP entry that checks the server name on all its ports. */
+export function asChecked({ peer, protocol, ports }: PolicyEntry): PolicyEntry {
+  const plain = { peer, protocol, ports }
+  return checksAll(plain, currentMeaning) ? plain : { ...plain, isTls: true }
 }
 
 /** Returns the smallest list that allows a usage. */
@@ -151,6 +160,11 @@ export function listFor(direction: Direction, usage: Usage): AllowingList {
       'other-protocol',
       'A protocol other than TCP, UDP, SCTP and ICMP needs an entry that allows all protocols',
       list.filter(({ protocol }) => protocol === undefined),
+    ),
+    noteOn(
+      'no-server-name',
+      'No TLS server name was seen for these entries, so /tcp allows all sites on their addresses',
+      list.filter(({ isUnchecked }) => isUnchecked),
     ),
     noteOn('wildcard', 'A wildcard would also allow similar names', wildcardsFor(peers)),
   ]
@@ -230,12 +244,12 @@ function withoutCovered(entries: readonly PolicyEntry[]): readonly PolicyEntry[]
   )
 }
 
-/** An entry without `/tls` covers the same entry with it, and that in turn allows silent connections. */
+/** An entry without a check covers the same entry with one, and that in turn allows silent connections. */
 function serversOf({ entries, silent = [] }: Usage): readonly PolicyEntry[] {
   const needed = new Set(entries)
   const unmatched = silent.filter((text) => !needed.has(`${text}/tls`))
   return sorted([...needed, ...unmatched], 'egress').filter(
-    ({ isTls, ...plain }) => !isTls || !needed.has(formatEntry(plain)),
+    (entry) => !checksAll(entry, currentMeaning) || !needed.has(formatEntry(asUnchecked(entry))),
   )
 }
 

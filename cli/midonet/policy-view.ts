@@ -5,7 +5,8 @@ import { policyOptionNames, unfilteredLabel } from '../../names/option-names.ts'
 import { joinLines } from '../../text/escape.ts'
 import { table } from '../../text/table.ts'
 import { groupBy } from '../../topology/group-by.ts'
-import { directions } from '../../topology/policy/entry.ts'
+import { directions, parseEntry } from '../../topology/policy/entry.ts'
+import { checksAll, currentMeaning } from '../../topology/policy/name-check.ts'
 
 const limits = {
   /** The number of matches that a row shows. */
@@ -39,7 +40,7 @@ export function formatPolicies(policies: readonly PolicyInForce[], name?: string
       return list.map((entry, at) => [
         at === 0 ? direction : '',
         entry.entry,
-        `${matchesText(entry, host)}${entry.entry.endsWith('/tls') ? ', by TLS server name' : ''}${sourceText(entry)}`,
+        `${matchesText(entry, host)}${checkText(entry)}${sourceText(entry)}`,
       ])
     })
     const state = modeTexts[mode === 'none' ? (policy.interface ?? mode) : mode]
@@ -50,6 +51,12 @@ export function formatPolicies(policies: readonly PolicyInForce[], name?: string
     return joinLines([title, ...[...rows, ...notes, ...warnings].map((row) => `  ${row}`)])
   })
   return sections.join('\n\n')
+}
+
+function checkText({ entry, checkedPorts }: EntryInForce): string {
+  if (checkedPorts === undefined) return ''
+  const isWhole = checksAll(parseEntry(entry, 'egress'), currentMeaning)
+  return `, by TLS server name${isWhole ? '' : ` on port ${checkedPorts.first}`}`
 }
 
 function sourceText({ storedList, from }: EntryInForce): string {

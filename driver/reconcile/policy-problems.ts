@@ -1,7 +1,11 @@
 /** Detection of options and entries without effect. These functions are pure. */
 import type { Problem } from '../../problems/index.ts'
+import { oldestPeer, outdatedHosts } from '../../topology/host-format.ts'
 import type { Endpoint } from '../../topology/model.ts'
+import { formatEntry } from '../../topology/policy/entry.ts'
 import { findBypassed } from '../../topology/policy/in-force.ts'
+import { entriesOf, isEnforced } from '../../topology/policy/list.ts'
+import { checkedPortsOf, currentMeaning } from '../../topology/policy/name-check.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { Selector } from '../container/select.ts'
 import { isDriver } from '../engine/docker.ts'
@@ -34,7 +38,8 @@ export function findPolicyProblems(snapshot: Snapshot): readonly Symptom[] {
       return isForeign(attachment.network) ? findForeignProblems(container, attachment) : []
     })
     return problems.map((problem) => {
-      const entry = 'entry' in problem ? `${problem.direction} ${problem.entry}` : ''
+      const entry =
+        'direction' in problem && 'entry' in problem ? `${problem.direction} ${problem.entry}` : ''
       return { id: `policy of ${container.id} ${entry}`, problem }
     })
   })
@@ -59,9 +64,27 @@ export function findListProblems(
     ...findAmbiguousEntries(reader, endpoint, projectOf).map(
       (ambiguous): Problem => ({ code: 'policy-entry-ambiguous', ...attachment, ...ambiguous }),
     ),
+    ...findEarlierMeaning(reader, endpoint, container),
   ]
   if (bypassed === undefined) return problems
   return [{ code: 'policy-bypassed', ...attachment, listNetwork: nameOf(bypassed) }, ...problems]
+}
+
+/** Returns the problem of a container that has started under or beside version 0.3.0 (model/policy/meaning.ts). */
+function findEarlierMeaning(reader: Reader, endpoint: Endpoint, container: string): Problem[] {
+  if (endpoint.checksNames || !isEnforced(endpoint.policy)) return []
+  const plain = entriesOf(endpoint.policy, 'egress').find(
+    (entry) => checkedPortsOf(entry, currentMeaning) && !checkedPortsOf(entry, endpoint),
+  )
+  if (plain === undefined) return []
+  const example = formatEntry(plain)
+  const hosts = outdatedHosts(reader).map(({ name }) => name)
+  if (hosts.length > 0)
+    return [
+      { code: 'server-name-unchecked', container, example, hosts, version: oldestPeer.version },
+    ]
+  const reason = `egress entries such as ${example} then check the TLS server name, unless they are written with /tcp`
+  return [{ code: 'policy-after-upgrade', container, reason }]
 }
 
 /** Returns the options of a container on a network of another driver. With a list, its interface is closed. */

@@ -30,8 +30,8 @@ function findPortless(entries: readonly PolicyEntry[]): readonly string[] {
   if (names.length === 0) return []
   const shown = `${names.slice(0, shownMax).join(', ')}${andMore(Math.max(0, names.length - shownMax))}`
   return [
-    `${shown}: a name without a port allows all ports, and all other sites on its addresses; ` +
-      `for HTTPS, write ${names[0]}:443/tls`,
+    `${shown}: a name without a port allows all ports, and through them other sites on its addresses; ` +
+      `for HTTPS, write ${names[0]}:443`,
   ]
 }
 

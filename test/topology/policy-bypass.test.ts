@@ -24,24 +24,30 @@ test('a security group hides the bypass of a list only if it filters egress', as
   }
 })
 
-test('an entry with /tls is reported if another one allows any server name in its place', async (t) => {
-  for (const [other, isUnused] of Object.entries({
-    'a.example:443': true,
-    '*.example': true,
-    'a.example:80': false,
-    'a.example:443/udp': false,
-    '*.example:443/tls': false,
+test('a checked entry is reported if another one allows any server name in its place', async (t) => {
+  for (const [list, isUnused] of Object.entries({
+    'a.example:443 a.example:443/tcp': true,
+    'a.example:443/tls *.example/tcp': true,
+    'a.example:8443/tls a.example': true,
+    'a.example:443/tls a.example:443': false,
+    'a.example:443 *.example': false,
+    'a.example:443 a.example:80': false,
+    'a.example:443 a.example:443/udp': false,
+    'a.example:443 *.example:443/tls': false,
+    'a.example a.example:443/tcp': false,
+    '*.example:443 a.example:443/tcp': false,
   })) {
+    const egress = list.split(' ')
     const { store } = await Site.open((plan) => {
       plan.network(1)
-      plan.container(hostile, { policy: { egress: ['a.example:443/tls', other] } })
+      plan.container(hostile, { policy: { egress } })
     })
     const endpoint = store.get('endpoint', hostile.id)
     const unused = endpoint && findUnusedEntries(store, endpoint, { networkName: () => undefined })
     t.deepEqual(
       unused?.map(({ entry }) => entry),
-      isUnused ? ['a.example:443/tls'] : [],
-      other,
+      isUnused ? egress.slice(0, 1) : [],
+      list,
     )
   }
 })

@@ -51,7 +51,7 @@ test('a bad entry is quoted with its correction', (t) => {
     ['http://example.com:8080', 'write example.com:8080'],
     ['api.stripe.com/v1', 'write api.stripe.com'],
     ['api.stripe.com:443/v1/charges', 'write api.stripe.com:443'],
-    ['api.stripe.com/tls', 'write api.stripe.com:443/tls'],
+    ['api.stripe.com/tls', 'write api.stripe.com:443'],
     ['db:443/tls', 'write db:443'],
     ['[fd00::1]:443/tls', 'write [fd00::1]:443'],
     ['db:https', 'as in db:443'],

@@ -18,7 +18,7 @@ test('show lists what each entry matches', async (t) => {
     const db = draft.get('endpoint', '3')
     const network = draft.get('network', 'n')
     if (!app || !db || !network) return
-    draft.put('endpoint', { ...app, policy: { egress } })
+    draft.put('endpoint', { ...app, policy: { egress }, checksNames: true })
     draft.put('endpoint', { ...db, policy: { ingress: [], observes: true } })
     ensurePeerGroup(draft, network, { kind: 'container', name: 'db', network: undefined })
   })
@@ -31,7 +31,7 @@ test('show lists what each entry matches', async (t) => {
   ingress  (no list)          everything
   egress   db:5432            10.1.0.3 (shop-db-3)
            cahce:6379         no running container has this name
-           *.example.com:443  44.1.0.1 (api.example.com)
+           *.example.com:443  44.1.0.1 (api.example.com), by TLS server name
            a.example:80       no address yet
            10.9.0.0/16        this subnet
            host               10.1.0.1

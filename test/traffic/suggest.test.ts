@@ -245,7 +245,7 @@ test('a container behind a published port is suggested as local-containers', asy
   )
 })
 
-test('a server name gives an entry with /tls, which a silent connection does not undo', async (t) => {
+test('only a connection with another name or protocol gives an entry with /tcp', async (t) => {
   const host = await hostOf(t)
   const see = (dst: string, more: Partial<SeenServerName>) =>
     host.reports.send({
@@ -274,9 +274,9 @@ test('a server name gives an entry with /tls, which a silent connection does not
   see('44.1.0.2', { name: 'never-resolved.example' })
   see('44.1.0.3', { isSilent: true })
   t.deepEqual((await host.service('app'))?.egress, [
-    'a.example:443/tls',
-    'b.example:443',
-    'c.example:443',
+    'a.example:443',
+    'b.example:443/tcp',
+    'c.example:443/tcp',
     'd.example:443',
   ])
   see('', {})

@@ -2,6 +2,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import { addressOf } from '../../topology/cidr.ts'
 import {
+  asUnchecked,
   type Direction,
   directions,
   formatEntry,
@@ -13,8 +14,9 @@ import {
   dnsProxyAddress6,
   limits as listLimits,
 } from '../../topology/policy/list.ts'
+import { checksAll, currentMeaning } from '../../topology/policy/name-check.ts'
 import { fieldsOf } from '../../values/fields.ts'
-import { isListable, isListableName, isSearchName } from '../entries.ts'
+import { asChecked, isListable, isListableName, isSearchName } from '../entries.ts'
 import type { SharedName } from '../neighbor.ts'
 import { type ServiceSettings, settingsSchema } from './settings.ts'
 
@@ -42,7 +44,10 @@ export type Loss = (typeof losses)[number]
 /** A fact about a service that its entries do not show. */
 export type Mark = (typeof marks)[number]
 
-/** The record of one service. The entries are in canonical text. */
+/**
+ * The record of one service. The entries are in canonical text, but an egress entry states what was seen, on every
+ * port alike: it has `/tls` if a check of the server name would pass, and never `/tcp`. See `egressOf`.
+ */
 export interface ServiceRecord extends Readonly<Record<Direction, Set<string>>> {
   readonly name: string
   /** Empty for a container without a project. */
@@ -237,9 +242,10 @@ export class Observation {
    */
   addServer(service: ServiceRecord, entry: PolicyEntry, isSilent = false): void {
     const { egress } = service
-    const { isTls, ...withoutTls } = entry
-    const text = formatEntry(entry)
-    const plain = formatEntry(withoutTls)
+    const { peer, protocol, ports } = entry
+    const isTls = checksAll(entry, currentMeaning)
+    const plain = formatEntry({ peer, protocol, ports })
+    const text = isTls ? `${plain}/tls` : plain
     const silent = this.#silent.get(service) ?? new Set<string>()
     this.#silent.set(service, silent)
     if (isSilent && (egress.has(plain) || egress.has(`${plain}/tls`))) return
@@ -304,6 +310,15 @@ export class Observation {
       this.isChanged = true
     }
   }
+}
+
+/** Returns the egress entries that a service needs, as a list spells them. */
+export function egressOf({ egress }: ServiceRecord): readonly string[] {
+  return [...egress].map((text) => {
+    const entry = parseEntry(text, 'egress')
+    if (entry.protocol !== 'tcp') return text
+    return formatEntry(entry.isTls ? asChecked(entry) : asUnchecked(entry))
+  })
 }
 
 function keyOf(name: string, project: string): string {

@@ -313,7 +313,7 @@ export class Observer {
     for (const entry of entriesFor({ ...dependencies, projectsWith }, sighting))
       if (sighting.direction === 'egress') observation.addServer(service, entry, sighting.isSilent)
       else observation.addClient(service, entry, (address) => isInternet(dependencies, address))
-    if (sighting.serverName !== undefined) return true
+    if (sighting.serverName) return true
     const names =
       sighting.direction === 'egress' ? dependencies.recent.dnsNames(id, sighting.address) : []
     if (!names.every(isListableName)) observation.mark(service, 'unlisted-name')

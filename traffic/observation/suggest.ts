@@ -5,6 +5,7 @@ import { groupBy } from '../../topology/group-by.ts'
 import { formatList } from '../../topology/policy/list.ts'
 import { compare, fullNote, listFor, unlistedNote } from '../entries.ts'
 import {
+  egressOf,
   type Loss,
   type Mark,
   type Observation,
@@ -97,10 +98,9 @@ export function suggestService(
   records: readonly ServiceRecord[],
   proxy: string | undefined,
 ): SuggestedService {
-  const all = (set: 'ingress' | 'egress' | 'lookups') =>
-    records.flatMap((record) => [...record[set]])
+  const all = (set: 'ingress' | 'lookups') => records.flatMap((record) => [...record[set]])
   const ingress = listFor('ingress', { entries: all('ingress') })
-  const egress = listFor('egress', { entries: all('egress'), lookups: all('lookups') })
+  const egress = listFor('egress', { entries: records.flatMap(egressOf), lookups: all('lookups') })
   const marks = records.flatMap((record) => [...record.marks])
   if (new Set(records.flatMap(({ project }) => project || [])).size > 1)
     marks.push('several-projects')

@@ -8,7 +8,7 @@ import { failureStatus, type RunOptions, warn } from './options.ts'
 
 const helpText = `
 Examples:
-  midonet run --allow packages.example.com:443/tls -- -v "$PWD:/src" -w /src node:22 npm ci
+  midonet run --allow packages.example.com:443 -- -v "$PWD:/src" -w /src node:22 npm ci
   midonet run --observe --save-list npm.list -- -v "$PWD:/src" -w /src node:22 npm ci
   midonet run --allow-file npm.list --service 'db=-e POSTGRES_PASSWORD=test postgres:17' -- node:22 npm test
 
@@ -29,7 +29,7 @@ export function addRunCommand(program: Command): void {
     )
     .option(
       '--allow <entry>',
-      'Allow an egress entry, such as example.com:443/tls or @LIST (repeatable)',
+      'Allow an egress entry, such as example.com:443 or @LIST (repeatable)',
       collect,
     )
     .option(

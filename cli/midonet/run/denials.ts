@@ -6,16 +6,16 @@ import { isListable, isListableName } from '../../../traffic/entries.ts'
 import { CommandError } from '../error.ts'
 import { detailsOf } from '../report-view.ts'
 
-function withoutTls(text: string): PolicyEntry {
-  return parseEntry(text.replace(/\/tls$/, ''), 'egress')
+function parse(text: string): PolicyEntry {
+  return parseEntry(text, 'egress')
 }
 
 /** Rejects an expected denial that an entry allows. It looks like a deny entry. @throws CommandError */
 export function checkExpected(expected: readonly string[], entries: readonly string[]): void {
   for (const text of expected) {
-    const denial = withoutTls(text)
+    const denial = parse(text)
     const allowing = entries.find((listed) => {
-      const entry = withoutTls(listed)
+      const entry = parse(listed)
       const peer =
         entry.peer.kind === 'internet' && denial.peer.kind === 'dns' ? denial.peer : entry.peer
       // A denial without a port is about the whole peer.
@@ -32,10 +32,10 @@ export function checkExpected(expected: readonly string[], entries: readonly str
 export function isExpected(line: ReportLine, expected: readonly string[]): boolean {
   const { verdict, unit, destination } = line
   if (verdict !== 'denied') return false
-  return expected.map(withoutTls).some((entry) => {
+  return expected.map(parse).some((entry) => {
     const { peer } = entry
     if (unit === 'lookups') return 'name' in peer && matchesName(peer.name, destination)
-    return isListable(destination, 'egress') && matchesEntry(entry, withoutTls(destination))
+    return isListable(destination, 'egress') && matchesEntry(entry, parse(destination))
   })
 }
 
@@ -53,7 +53,7 @@ export function formatDenial(job: string, line: ReportLine): string {
   const isLookup = unit === 'lookups'
   const denied = `denied ${isLookup ? 'the lookup of ' : ''}${destination}${detailsOf(line)}`
   const entry = isLookup
-    ? isListableName(destination) && `${destination}:443/tls`
+    ? isListableName(destination) && `${destination}:443`
     : entries.find((text) => isListable(text, 'egress'))
   if (!entry) return denied
   return `${denied}; to allow ${isLookup ? 'HTTPS' : 'it'}, run: midonet policy add --job ${job} ${entry}`

@@ -28,7 +28,7 @@ export async function findProxies(
 /** Warns of the proxies that some entries allow, and removes them from `proxies`. */
 export function warnOfProxies(proxies: Map<string, string>, entries: readonly string[]): void {
   for (const [proxy, variable] of proxies) {
-    const needed = { ...parseEntry(proxy, 'egress'), isTls: true } as const
+    const needed = parseEntry(proxy, 'egress')
     if (!entries.some((text) => matchesEntry(parseEntry(text, 'egress'), needed))) continue
     proxies.delete(proxy)
     warn(

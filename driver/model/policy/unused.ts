@@ -22,6 +22,7 @@ import {
   policyInForce,
 } from '../../../topology/policy/in-force.ts'
 import { entriesOf } from '../../../topology/policy/list.ts'
+import { checkedPortsOf, checksAll } from '../../../topology/policy/name-check.ts'
 import { patternsMatching } from '../../../topology/policy/names.ts'
 import { isPublic } from '../../../topology/policy/ranges.ts'
 import { referrers } from '../../../topology/referrers.ts'
@@ -131,22 +132,27 @@ function findReason(around: Surroundings, direction: Direction, text: string): s
   )
 }
 
-const plainWithName = indexed(({ peer, isTls }: PolicyEntry) =>
-  peer.kind === 'dns' && !isTls ? [peer.name] : [],
-)
+const withName = indexed(({ peer }: PolicyEntry) => (peer.kind === 'dns' ? [peer.name] : []))
 
-/** Returns the reason if an entry with `/tls` never checks a name. */
-function findUnchecked({ peer, ports, isTls }: PolicyEntry, subject: Subject): string | undefined {
-  if (!isTls || peer.kind !== 'dns' || ports === undefined) return undefined
+/** Returns the reason if an entry that allows nothing without a server name never checks one. */
+function findUnchecked(entry: PolicyEntry, subject: Subject): string | undefined {
+  const { peer, ports, isTls } = entry
+  const { endpoint, egress } = subject
+  if (peer.kind !== 'dns' || ports === undefined || !checksAll(entry, endpoint)) return undefined
   if (hasMembers(peer, subject))
-    return 'the name is the alias of a container, which /tls does not allow; remove /tls'
-  const plain = patternsMatching(peer.name).flatMap((name) => plainWithName(subject.egress, name))
-  const wider = plain.find(
-    (other) =>
+    return isTls && 'the name is the alias of a container, which /tls does not allow; remove /tls'
+  const allowsAnyName = (other: PolicyEntry) => {
+    const checked = checkedPortsOf(other, endpoint)
+    return (
       (other.protocol ?? 'tcp') === 'tcp' &&
       (other.ports?.first ?? 0) <= ports.first &&
-      (other.ports?.last ?? ports.last) >= ports.last,
-  )
+      (other.ports?.last ?? ports.last) >= ports.last &&
+      (checked === undefined || checked.last < ports.first || checked.first > ports.last)
+    )
+  }
+  const wider = patternsMatching(peer.name)
+    .flatMap((name) => withName(egress, name))
+    .find(allowsAnyName)
   return (
     wider &&
     `the entry ${formatEntry(wider)} allows the same connections with any server name; remove one of them`
