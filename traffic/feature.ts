@@ -3,6 +3,7 @@ import type { Core, Feature } from '../core/core.ts'
 import type { DnsFeature } from '../policy/dns/feature.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { egressPeersOf } from '../topology/policy/in-force.ts'
+import { reportMissingNames } from './missing-names.ts'
 import { LookupMonitor } from './monitor.ts'
 import { TrafficReader } from './reader.ts'
 import { TrafficStream } from './stream.ts'
@@ -17,7 +18,7 @@ export interface TrafficFeature extends Feature {
 /** Starts the feature. */
 export function startTraffic(
   scope: Scope,
-  { store, forwarding }: Pick<Core, 'store' | 'forwarding'>,
+  { store, forwarding, names }: Pick<Core, 'store' | 'forwarding' | 'names'>,
   { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
 ): TrafficFeature {
   const peersOf = (id: string) => {
@@ -26,5 +27,6 @@ export function startTraffic(
   }
   const deniedLookups = new LookupMonitor(scope, lookups.queries, { searchOf, peersOf })
   const stream = new TrafficStream(scope, forwarding.traffic, recent)
+  reportMissingNames(scope, { stream, reader: store, names })
   return { deniedLookups, stream, traffic: new TrafficReader(forwarding, scope.clock) }
 }

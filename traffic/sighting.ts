@@ -8,7 +8,15 @@ import type { RecentContainers } from '../policy/recent.ts'
 import { addressOf, hostCidr, isWithin, subnetOf } from '../topology/cidr.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import type { Endpoint, Network } from '../topology/model.ts'
-import type { Direction, PolicyEntry } from '../topology/policy/entry.ts'
+import { matchesEntry } from '../topology/policy/cover.ts'
+import {
+  asUnchecked,
+  type Direction,
+  isHttpsName,
+  type PolicyEntry,
+} from '../topology/policy/entry.ts'
+import { policyInForce } from '../topology/policy/in-force.ts'
+import { entriesOf as listedEntries } from '../topology/policy/list.ts'
 import { isPublic } from '../topology/policy/ranges.ts'
 import type { Reader } from '../topology/store/store.ts'
 import { indexed } from '../values/cache.ts'
@@ -31,9 +39,9 @@ export interface Sighting extends Omit<PolicyEntry, 'peer'> {
   readonly address: string
   /** The endpoint at the other end, if a list can name it. Its names may arrive later than the connection. */
   readonly other: string | undefined
-  /** The TLS server name that the client has sent. */
+  /** The TLS server name that the client has sent. Empty if it has sent anything else. */
   readonly serverName?: string
-  /** Set if the client has sent nothing, so that an entry with `/tls` would do as well. */
+  /** Set if the client has sent nothing, so that an entry that checks the name would do as well. */
   readonly isSilent?: true
   /** Set for the many public peers that the kernel has merged. It replaces `address`. */
   readonly isInternet?: true
@@ -84,7 +92,7 @@ export function sightingOf(
     address: peer.address,
     other: own && findNeighbor(recent, own, peer.address, peer.port)?.id,
     ...(isMerged && { isInternet: true }),
-    ...(isEgress && hello?.name && { serverName: hello.name }),
+    ...(isEgress && hello?.isSilent === false && { serverName: hello.name }),
     ...(isEgress && hello?.isSilent && { isSilent: true }),
   }
 }
@@ -156,7 +164,22 @@ export function entriesFor(
   const isHost =
     !neighbor && [...gateways, ...hostAddresses()].some((cidr) => addressOf(cidr) === address)
   const dnsNames = direction === 'egress' ? recent.dnsNames(endpoint, address) : []
-  return entriesOf({ ...sighting, neighbor, dnsNames, keyword: isHost ? 'host' : undefined })
+  const keyword = isHost ? 'host' : undefined
+  const entries = entriesOf({ ...sighting, neighbor, dnsNames, keyword })
+  if (sighting.serverName !== undefined || sighting.isSilent) return entries
+  return entries.map((entry) =>
+    isListedUnchecked(recent, endpoint, entry) ? asUnchecked(entry) : entry,
+  )
+}
+
+/** The connections that an entry with `/tcp` allows are not read, so they may need it. */
+function isListedUnchecked(recent: RecentContainers, id: string, entry: PolicyEntry): boolean {
+  return (
+    isHttpsName(entry) &&
+    listedEntries(policyInForce(recent.reader, recent.endpoint(id)), 'egress').some(
+      (listed) => listed.isUnchecked && matchesEntry(listed, entry),
+    )
+  )
 }
 
 /** Returns whether the peer `internet` includes an address. See driver/model/policy/host-peers.ts. */

@@ -164,7 +164,7 @@ test('a report counts inspected connections only by their server names', async (
   ])
 })
 
-test('a report suggests /tls only where it would allow the connections', async (t) => {
+test('a report suggests a check of the name only where it would allow the connections', async (t) => {
   const { agent, connect, hello } = await hostOf(t)
   hello('44.1.0.1', 'b.example.com', 'observed')
   hello('44.1.0.3', '', 'observed', 22)
@@ -174,7 +174,7 @@ test('a report suggests /tls only where it would allow the connections', async (
   connect('job', 'fd00::1', 80, { observedBy: '' })
   const report = await agent.report('job')
   const entries = [
-    'b.example.com:443/tls',
+    'b.example.com:443',
     'c.example.com:22',
     'c.example.com:8443',
     '[fd00::1]:80',
@@ -301,7 +301,7 @@ test("a job's subnet avoids the blocks in use, but not the default route", (t) =
   )
 })
 
-test('a silent connection needs no entry without /tls beside one with it', (t) => {
+test('a silent connection needs no unchecked entry beside a checked one', (t) => {
   const line = (serverName: 'seen' | 'missing' | 'silent', entry: string) =>
     ({
       verdict: 'allowed',
@@ -312,8 +312,8 @@ test('a silent connection needs no entry without /tls beside one with it', (t) =
       entries: [entry],
     }) as const
   const lines = [
-    ...[line('silent', 'a.example:443'), line('seen', 'a.example:443/tls')],
-    ...[line('missing', 'b.example:443'), line('seen', 'b.example:443/tls')],
+    ...[line('silent', 'a.example:8443'), line('seen', 'a.example:8443/tls')],
+    ...[line('missing', 'b.example:443/tcp'), line('seen', 'b.example:443')],
     line('silent', 'c.example:443'),
   ]
   const report = {
@@ -326,8 +326,8 @@ test('a silent connection needs no entry without /tls beside one with it', (t) =
     lines,
   }
   t.deepEqual(parseList(formatListFile(report), 'egress'), [
-    'a.example:443/tls',
-    'b.example:443',
+    'a.example:8443/tls',
+    'b.example:443/tcp',
     'c.example:443',
   ])
 })

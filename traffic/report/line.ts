@@ -44,7 +44,8 @@ export function lineOf(
   if (hello?.name)
     return { ...counted, destination: `${hello.name}:${port}`, serverName: 'seen', entries }
   const peer = { kind: 'cidr', cidr: hostCidr(server.address) } as const
-  const first = entries[0] ?? formatEntry({ peer, protocol, ports })
+  // A destination is the same whether or not its entry checks the server name.
+  const first = entries[0]?.replace(/(:\d+)\/tcp$/, '$1') ?? formatEntry({ peer, protocol, ports })
   return {
     ...counted,
     destination: protocol === undefined ? `${first} (protocol ${number})` : first,
