@@ -180,7 +180,7 @@ export class Truth {
 
 function hasDialedPort(entry: string): boolean {
   // An entry for ICMP can end with the digits of an IPv6 address.
-  const port = Number(/:(\d+)(\/udp|\/tls)?$/.exec(entry)?.[1] ?? dnsPort)
+  const port = Number(/:(\d+)(\/udp|\/tcp|\/tls)?$/.exec(entry)?.[1] ?? dnsPort)
   return port === dnsPort || isDialedPort(port)
 }
 

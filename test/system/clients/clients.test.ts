@@ -22,8 +22,8 @@ const [hostAddress6, outsideAddress6] = ['2001:db8::1', '2001:db8::2']
 const addresses = ['198.51.100.7', '2001:db8:ffff::7'] as const
 const upstream = new MockUpstream({ [listed]: addresses, [unlisted]: addresses })
 const containers = {
-  exact: { network: 'four', egress: `${listed}:443/tls` },
-  wildcard: { network: 'four', egress: '*.example.test:443/tls' },
+  exact: { network: 'four', egress: `${listed}:443` },
+  wildcard: { network: 'four', egress: '*.example.test:443' },
   dual: { network: 'six', egress: `${listed}:443/tls` },
 } as const
 type Container = keyof typeof containers
@@ -145,7 +145,7 @@ for (const name of ['apt', 'npm', 'pip', 'git'] as const)
         t.regex(await run(program, job, listed), program.served)
       })
     const options = printedOptions((await runJob(`observed-${name}`, '--observe')).summary)
-    t.true(options.includes(`${listed}:443/tls`) && !options.includes('*'), options)
+    t.true(options.includes(`${listed}:443`) && !/\*|443\//.test(options), options)
     const { code, summary } = await runJob(`enforced-${name}`, `--fail-on-denied ${options}`)
     t.is(code, 0, summary)
   })

@@ -104,11 +104,7 @@ test.serial(
 
 test.serial('the policy page has the denials of both lists and of a TLS server name', async (t) => {
   await engine.sleeper('vault', withPolicy('shop', { ingress: 'none' }))
-  await engine.sleeper(
-    'front',
-    withPolicy('shop', { egress: 'api.example.com:443/tls' }),
-    ...proxyDns,
-  )
+  await engine.sleeper('front', withPolicy('shop', { egress: 'api.example.com:443' }), ...proxyDns)
   const outside = new TlsSites(['api.example.com'])
   t.teardown(() => outside.close())
   await outside.listen(await engine.namespaceOf('outside'), '44.1.0.1')
@@ -117,7 +113,7 @@ test.serial('the policy page has the denials of both lists and of a TLS server n
   const hello = 'timeout 10 openssl s_client -connect 44.1.0.1:443 -servername other.example.net'
   await engine.run('nsenter', '-t', await engine.pidOf('front'), '-n', ...hello.split(' '))
   await open('policies?filter=front')
-  await shows(t, /egress: "api.example.com:443\/tls other.example.net:443\/tls"/)
+  await shows(t, /egress: "api.example.com:443 other.example.net:443"/)
   await shows(t, /denied by both lists.*tls vault:8200"\s+vault:.*ingress: "front:8200"/s)
 })
 

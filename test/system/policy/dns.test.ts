@@ -69,7 +69,8 @@ async function socketsOf(name: string): Promise<Sockets> {
   return sockets
 }
 
-const listed = 'api.example.com:443 *.example.org:443'
+/** The server echoes, and speaks no TLS. */
+const listed = 'api.example.com:443/tcp *.example.org:443/tcp'
 
 /** Starts a container that uses the proxy. An empty list leaves its egress open. */
 async function container(name: string, egress = listed, ...options: string[]) {
@@ -470,7 +471,7 @@ if (isLong) {
   test.serial(
     'idle connections keep their flows after a lookup of an address nearby',
     async (t) => {
-      const app = await container('app', 'api.example.com:443 44.1.0.0/24:443')
+      const app = await container('app', 'api.example.com:443/tcp 44.1.0.0/24:443')
       const flows = async () => (await engine.midonet('dpctl', 'dump-flows')).stdout
       // The connections must use the prepared flow of the subnet, which the lookup withdraws.
       await eventually(t, flows, /44\.0\.255\.255/)

@@ -6,6 +6,7 @@ import { type ComposeVersion, composeWith } from '../../lab/docker/compose.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
 import { readProjectFile } from '../../lab/install/manual.ts'
 import { Sockets } from '../../lab/traffic/sockets.ts'
+import { TlsSites } from '../../lab/traffic/tls-sites.ts'
 import { eventually } from '../../wait.ts'
 
 const upstream = new MockUpstream({
@@ -13,11 +14,13 @@ const upstream = new MockUpstream({
   'api.github.com': ['44.1.0.2'],
   'example.com': ['44.1.0.3'],
 })
+const sites = new TlsSites(['api.stripe.com', 'api.github.com', 'example.com'])
 let engine: Engine
 let outside: Sockets | undefined
 
 test.after.always(async () => {
   upstream.close()
+  sites.close()
   outside?.close()
   await engine?.close()
 })
@@ -27,7 +30,8 @@ const start = fixture(async () => {
   await upstream.listen('127.0.0.53', 53, hostNamespaceOf(engine))
   await engine.outside('ip', 'address', 'add', '44.1.0.0/16', 'dev', 'lo')
   outside = new Sockets(await engine.namespaceOf('outside'))
-  for (const port of [80, 443]) await outside.serve(port)
+  await outside.serve(80)
+  await sites.listen(await engine.namespaceOf('outside'), '0.0.0.0')
 })
 
 const ports: Readonly<Record<string, number>> = { PROXY: 80, APP: 8080, DB: 5432 }
@@ -46,6 +50,13 @@ function composeOf(version: ComposeVersion, file: string, ...args: string[]) {
 async function connects(service: string, target: string, separator = '-'): Promise<boolean> {
   const command = ['nc', '-w', '2', ...target.split(':'), '-e', 'true']
   return (await engine.exec(['shop', service, 1].join(separator), ...command)).code === 0
+}
+
+/** Returns whether the service `app` completes a TLS handshake with a site on the address of api.github.com. */
+async function shakesHands(site: string, separator = '-'): Promise<boolean> {
+  const pid = await engine.pidOf(['shop', 'app', 1].join(separator))
+  const client = `timeout 10 openssl s_client -connect 44.1.0.2:443 -servername ${site} </dev/null`
+  return (await engine.run('nsenter', '-t', pid, '-n', 'sh', '-c', client)).code === 0
 }
 
 test.serial('the example allows exactly its listed connections', async (t) => {
@@ -75,6 +86,10 @@ test.serial('the example allows exactly its listed connections', async (t) => {
     }),
   )
   t.deepEqual(results.flat(), allowed)
+  t.deepEqual(
+    [await shakesHands('api.github.com'), await shakesHands('example.com')],
+    [true, false],
+  )
   t.deepEqual(upstream.names.toSorted(), ['api.github.com', 'api.stripe.com'])
   t.deepEqual((await engine.status()).problems, [])
   t.like(await compose(file, 'down', '--timeout', '0'), { code: 0 })
@@ -163,6 +178,8 @@ for (const version of ['1.29', '2.26', '5'] as const)
         const file = example.replace('my-app', `${image}\n    command: httpd -f -p 8080`)
         t.like(await composeOf(version, file, 'up', '-d'), { code: 0 })
         t.true(await connects('app', 'api.github.com:443', separator), page)
+        t.true(await shakesHands('api.github.com', separator), page)
+        t.false(await shakesHands('example.com', separator), page)
         t.false(await connects('app', 'example.com:443', separator), page)
         t.false(await connects('app', '44.1.0.3:443', separator), page)
         const address = await engine.address(['shop', 'app', 1].join(separator), 'shop_default')

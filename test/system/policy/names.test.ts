@@ -98,7 +98,7 @@ test.serial(
   'a second DNS server is the upstream server, and does not delay a denial',
   async (t) => {
     const more = ['--dns', '127.0.0.53', '--dns', servers.own]
-    const app = await container('app', 'net', `${name}:443`, ...proxyDns, ...more)
+    const app = await container('app', 'net', `${name}:443/tcp`, ...proxyDns, ...more)
     t.is(await app.address(), '44.1.0.4')
     t.true(await app.reaches('44.1.0.4'))
     // Docker waits four seconds for each further server that it tries.
@@ -111,7 +111,7 @@ test.serial(
 )
 
 test.serial('silent upstream servers are a problem until they respond again', async (t) => {
-  const app = await container('app', 'net', `${name}:443`, ...proxyDns)
+  const app = await container('app', 'net', `${name}:443/tcp`, ...proxyDns)
   mocks.host.tamper = () => []
   t.teardown(() => {
     mocks.host.tamper = undefined
@@ -202,7 +202,7 @@ test.serial('names and internet work over IPv6 alone, also with DNS64', async (t
   await engine.run('ip', '-6', 'route', 'replace', 'default', 'via', outsideAddress6)
   mocks.host.records.set('old.example.org', [open, inward])
   const dns6 = ['--dns', dnsProxyAddress6]
-  const app = await container('app', 'six', '*.example.org:443', ...dns6)
+  const app = await container('app', 'six', '*.example.org:443/tcp', ...dns6)
   // Older engines leave an IPv6 server in the container's resolv.conf.
   await app.ask('old.example.org', { type: 'AAAA' }, major >= 28 ? undefined : dnsProxyAddress6)
   const wide = await container('wide', 'six', 'internet:443', ...dns6)
@@ -219,7 +219,7 @@ test.serial('names and internet work over IPv6 alone, also with DNS64', async (t
 
 test.serial('an idle connection needs no agent after a change has removed its flows', async (t) => {
   mocks.host.records.set('same.example.org', ['44.1.0.1'])
-  const app = await container('app', 'net', `${name}:443 same.example.org:80`, ...proxyDns)
+  const app = await container('app', 'net', `${name}:443/tcp same.example.org:80`, ...proxyDns)
   await app.ask(name)
   const talk = await app.sockets.connect('44.1.0.1', 443)
   await assertEchoes(t, [talk])
@@ -234,8 +234,8 @@ test.serial('an idle connection needs no agent after a change has removed its fl
 test.serial("a wildcard's address is closed when it becomes local", async (t) => {
   mocks.host.records.set('lan.example.org', ['44.1.7.7'])
   mocks.host.records.set('peer.example.org', ['44.3.0.7'])
-  const app = await container('app', 'net', '*.example.org:443', ...proxyDns)
-  const exact = await container('exact', 'net', 'lan.example.org:443', ...proxyDns)
+  const app = await container('app', 'net', '*.example.org:443/tcp', ...proxyDns)
+  const exact = await container('exact', 'net', 'lan.example.org:443/tcp', ...proxyDns)
   for (const client of [app, exact]) await client.ask('lan.example.org')
   await app.ask('peer.example.org')
   t.true(await app.reaches('44.1.7.7'))
@@ -260,7 +260,7 @@ test.serial('denials name the true lookups, and the name whose address has expir
   t.teardown(() => restartAgent())
   mocks.host.records.set('moved.example.org', ['44.1.0.9'])
   const search = ['--dns-search', 'own.test']
-  const app = await container('app', 'net', 'moved.example.org:443', ...proxyDns, ...search)
+  const app = await container('app', 'net', 'moved.example.org:443/tcp', ...proxyDns, ...search)
   for (const name of ['a.example.net.own.test', 'a.example.net', 'nexus.eu.own.test'])
     await app.ask(name)
   await app.ask('moved.example.org')
@@ -300,7 +300,7 @@ test.serial('a safe container on an internal network returns when Docker boots',
 test.serial("the setting precedes dockerd's servers, which precede the host's", async (t) => {
   await engine.stopDocker()
   await engine.startDocker(['--dns', servers.daemon])
-  const app = await container('app', 'net', `${name}:443`, ...proxyDns)
+  const app = await container('app', 'net', `${name}:443/tcp`, ...proxyDns)
   t.is(await app.address(), '44.1.0.2')
   await restartAgent({ MIDONET_DNS_SERVERS: servers.setting })
   t.is(await app.address(), '44.1.0.3')

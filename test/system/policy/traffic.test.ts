@@ -160,7 +160,7 @@ test.serial("a crawler's servers are one line, unless it is observed", async (t)
 test.serial(
   'a connection that its server name has denied is not also listed as allowed',
   async (t) => {
-    const namespace = await container('fronted', ...withLabel(`egress=${checked}:443/tls`))
+    const namespace = await container('fronted', ...withLabel(`egress=${checked}:443`))
     await lookUp(namespace, dnsProxyAddress, checked)
     await t.throwsAsync(shakeHands(namespace, plain))
     const denied = `fronted > ${plain} 443/tcp refused`
@@ -175,11 +175,11 @@ for (const [at, names] of [
   [plain, checked],
 ].entries())
   test.serial(
-    `a plain entry beside one with /tls counts each connection once: ${names}`,
+    `an entry with /tcp beside a plain one counts each connection once: ${names}`,
     async (t) => {
       const namespace = await container(
         `mixed${at}`,
-        ...withLabel(`egress=${checked}:443/tls ${plain}:443`),
+        ...withLabel(`egress=${checked}:443 ${plain}:443/tcp`),
       )
       for (const name of names) {
         await lookUp(namespace, dnsProxyAddress, name)
@@ -187,13 +187,17 @@ for (const [at, names] of [
       }
       const { isComplete, lines } = await reportOf(`mixed${at}`)
       t.true(isComplete)
-      // Once the plain entry has opened the address, no name is read, so a line can stand for both.
+      // Once the entry with /tcp has opened the address, no name is read, so a line can stand for both.
       const connections = lines.filter(({ unit }) => unit === 'connections')
       t.is(
         connections.reduce((sum, { count }) => sum + count, 0),
         6,
       )
       for (const name of names)
-        t.true(connections.some(({ entries }) => entries.includes(`${name}:443`)))
+        t.true(
+          connections.some(({ entries }) =>
+            entries.some((entry) => entry.startsWith(`${name}:443`)),
+          ),
+        )
     },
   )

@@ -46,7 +46,7 @@ test.serial('the printed command allows a denied name for that job alone', async
 
 for (const [entry, client] of [
   ['api.example.com:80', 'wget -qO- api.example.com/stream'],
-  ['api.example.com:443/tls', getTls('api.example.com', 'api.example.com', '/stream')],
+  ['api.example.com:443', getTls('api.example.com', 'api.example.com', '/stream')],
   ['44.1.0.4:80', 'wget -qO- 44.1.0.4/stream'],
 ] as const)
   test.serial(`the removal of ${entry} resets both ends of a stream`, async (t) => {
@@ -66,8 +66,8 @@ for (const [entry, client] of [
 
 test.serial('a list of 2,000 names allows exactly what its entries allow', async (t) => {
   await start()
-  await world.must(`seq -f 'n%g.example.org:443/tls' 998 >long; seq -f 'p%g.example.org:80' 998 >>long
-    echo api.example.com:443/tls mirror.example.com:443/tls packages.example.com:80 '*.example.net:80' 44.1.0.9:80 >>long`)
+  await world.must(`seq -f 'n%g.example.org:443' 998 >long; seq -f 'p%g.example.org:80' 998 >>long
+    echo api.example.com:443 mirror.example.com:443 packages.example.com:80 '*.example.net:80' 44.1.0.9:80 >>long`)
   await world.launch(`--allow-file long -- --name long ${sleeper}`)
   for (const [command, isAllowed] of [
     [getTls('api.example.com'), true],
@@ -85,7 +85,7 @@ test.serial('a list of 2,000 names allows exactly what its entries allow', async
     t.is(await reaches('long', command), isAllowed, command)
   t.regex(
     await world.must('midonet trace long mirror.example.com:443'),
-    /entry "mirror.example.com:443\/tls"/,
+    /entry "mirror.example.com:443"/,
   )
   t.regex((await world.sh('midonet policy add --job long x.example.org:80')).stderr, /at most 2000/)
   await world.must('midonet policy remove --job long packages.example.com:80')
@@ -107,7 +107,7 @@ test.serial('the command says when a list protects or allows less than it seems 
   for (const [command, message] of [
     [
       'midonet run --allow api.example.com -- busybox true',
-      /without a port .* api.example.com:443\/tls/,
+      /without a port .* api.example.com:443/,
     ],
     ['midonet run --allow 127.0.0.1:11434 -- busybox true', /never matches/],
     ['midonet run --allow host:11434 -- busybox true', /listens only on the host's loopback/],

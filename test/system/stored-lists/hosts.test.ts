@@ -29,7 +29,13 @@ test('a change reaches every host, also one that was down', async (t) => {
   await eventually(t, hosts, [{ kind: 'host', name: 'h1', direction: 'egress' }])
   await t.throwsAsync(near.policy('rm', 'base'), { message: /the default of host h1/ })
 
-  await near.policy('set', 'job', plainAddress, 'api.example.com:443', 'www.example.org:443')
+  await near.policy(
+    'set',
+    'job',
+    plainAddress,
+    'api.example.com:443/tcp',
+    'www.example.org:443/tcp',
+  )
   const app = await far.start('app', '@job')
   await Promise.all(['api.example.com', 'www.example.org'].map(app.ask))
   const byAddress = await app.connect(plainAddress)
@@ -52,7 +58,7 @@ test('a change reaches every host, also one that was down', async (t) => {
 
   await far.engine.stopAgent()
   await eventually(t, async () => (await near.engine.objects('hostAlive')).length, 1)
-  t.regex(await near.policy('remove', 'job', 'api.example.com:443'), /agent of host h1 is down/)
+  t.regex(await near.policy('remove', 'job', 'api.example.com:443/tcp'), /agent of host h1 is down/)
   await far.engine.startAgent()
   t.false(await byName.echoes(undefined, 500))
   t.is(await app.ask('api.example.com'), 'NXDOMAIN')

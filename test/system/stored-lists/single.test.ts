@@ -53,7 +53,7 @@ test.serial(
   async (t) => {
     await start()
     const address = `${plainAddress}:443-444`
-    await site.policy('set', 'job', address, 'api.example.com:443-444')
+    await site.policy('set', 'job', address, 'api.example.com:443-444/tcp')
     // Without an ingress list, the server's retransmissions would still arrive.
     const app = await site.start('app', '@job,driver-opt=org.midonet.ingress=none')
     t.is(await app.ask('www.example.org'), 'NXDOMAIN')
@@ -62,7 +62,7 @@ test.serial(
     const [byAddress, addressStream] = await open(plainAddress)
     const [byName, nameStream] = await open(apiAddress)
 
-    await site.policy('add', 'job', 'www.example.org:443')
+    await site.policy('add', 'job', 'www.example.org:443/tcp')
     t.is(await app.ask('www.example.org'), wwwAddress)
     const staying = await app.connect(wwwAddress)
     await assertEchoes(t, [byAddress, byName, staying])
@@ -72,7 +72,7 @@ test.serial(
     t.false(await byAddress.echoes(undefined, 500), 'the idle connection to the address ends')
     t.true(await isReceiving(nameStream))
 
-    await site.policy('remove', 'job', 'api.example.com:443-444')
+    await site.policy('remove', 'job', 'api.example.com:443-444/tcp')
     t.false(await isReceiving(nameStream), 'the download from the name ends')
     t.false(await byName.echoes(undefined, 500), 'the idle connection to the name ends')
     t.true(await app.isDenied(apiAddress))
@@ -86,11 +86,11 @@ test.serial(
 
 test.serial('an exact name takes over the connections of a wildcard', async (t) => {
   await start()
-  await site.policy('set', 'wide', '*.example.com:443', '*.example.org:443')
+  await site.policy('set', 'wide', '*.example.com:443/tcp', '*.example.org:443/tcp')
   const app = await site.start('app', '@wide')
   await Promise.all(['api.example.com', 'www.example.org'].map(app.ask))
   const [kept, lost] = [await app.connect(apiAddress), await app.connect(wwwAddress)]
-  await site.policy('set', 'wide', 'api.example.com:443')
+  await site.policy('set', 'wide', 'api.example.com:443/tcp')
   await assertEchoes(t, [kept, await app.connect(apiAddress)])
   t.false(await lost.echoes(undefined, 500))
   const allowed = async () => {
@@ -106,11 +106,17 @@ test.serial('an exact name takes over the connections of a wildcard', async (t) 
 
 test.serial('no restart undoes a revocation', async (t) => {
   await start()
-  await site.policy('set', 'job', 'api.example.com:443', 'www.example.org:443', plainAddress)
+  await site.policy(
+    'set',
+    'job',
+    'api.example.com:443/tcp',
+    'www.example.org:443/tcp',
+    plainAddress,
+  )
   const first = await site.start('app', '@job', '--restart', 'always', '--stop-signal', 'KILL')
   await Promise.all(['api.example.com', 'www.example.org'].map(first.ask))
   const staying = await first.connect(wwwAddress)
-  await site.policy('remove', 'job', 'api.example.com:443', plainAddress)
+  await site.policy('remove', 'job', 'api.example.com:443/tcp', plainAddress)
   await restartAgent({}, 'KILL')
   await assertEchoes(t, [staying])
   const check = async () => {
@@ -205,7 +211,7 @@ test.serial("the host's default applies to containers without another filter", a
   t.deepEqual(await codes(), ['default-egress-unusable', 'default-egress-unenforced'])
   t.regex(await failureOf('net'), /MIDONET_DEFAULT_EGRESS: no stored list is named base; create/)
   await assertEchoes(t, [await earlier.connect(plainAddress)])
-  await site.policy('set', 'base', 'api.example.com:443')
+  await site.policy('set', 'base', 'api.example.com:443/tcp')
   await t.throwsAsync(site.policy('rm', 'base'), { message: /in use by the default of host/ })
   t.regex(await failureOf('net'), /default egress list \(MIDONET_DEFAULT_EGRESS\) requires .*--dns/)
 
