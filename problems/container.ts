@@ -94,10 +94,12 @@ export const containerProblems = {
   ) =>
     `container ${p.container}: egress entries such as ${p.example} do not check the TLS server name, because host ` +
     `${p.hosts.join(', ')} runs version ${p.version}; upgrade all hosts, and then ${restart(p)}`,
-  'server-name-missing': (p: Container & { entry: string; port: number; instead: string }) =>
+  'server-name-missing': (
+    p: Container & { entry: string; port: number; instead: string; isReplaced: boolean },
+  ) =>
     `container ${p.container}: the egress entry "${p.entry}" has denied a connection to port ${p.port}, because it ` +
-    `had no TLS server name; let the client send the name, or write ${p.instead}, ` +
-    'which allows all sites on the address',
+    `had no TLS server name; let the client send the name, or ${p.isReplaced ? 'replace the entry with' : 'add'} ` +
+    `${p.instead}, which allows all sites on the address`,
   'network-options-ignored': (p: { network: string; options: readonly string[] }) =>
     `network ${p.network}: ${p.options.join(', ')} has no effect, because it has another driver; ${useDriver}`,
   'options-ignored': (p: Attachment & { options: readonly string[] }) =>

@@ -8,7 +8,13 @@ import { coversService } from '../policy/decision.ts'
 import type { Problem } from '../problems/index.ts'
 import type { Scope } from '../runtime/scope.ts'
 import type { Source } from '../runtime/trigger.ts'
-import { asUnchecked, formatEntry, matchesName } from '../topology/policy/entry.ts'
+import { matchesEntry } from '../topology/policy/cover.ts'
+import {
+  asUnchecked,
+  formatEntry,
+  matchesName,
+  type PolicyEntry,
+} from '../topology/policy/entry.ts'
 import { policyInForce } from '../topology/policy/in-force.ts'
 import { entriesOf } from '../topology/policy/list.ts'
 import { checksPort } from '../topology/policy/name-check.ts'
@@ -66,11 +72,15 @@ export function reportMissingNames(scope: Scope, dependencies: MissingNamesDepen
         const entry = isRecent && findChecking(reader, endpoint, name, port)
         if (!entry) return []
         const ports = { first: port, last: port }
-        const instead = formatEntry(
-          asUnchecked({ peer: { kind: 'dns', name }, protocol: 'tcp', ports }),
-        )
-        const container = displayName(endpoint, names)
-        return { code: 'server-name-missing', container, entry, port, instead }
+        const needed = asUnchecked({ peer: { kind: 'dns', name }, protocol: 'tcp', ports })
+        return {
+          code: 'server-name-missing',
+          container: displayName(endpoint, names),
+          entry: formatEntry(entry),
+          port,
+          instead: formatEntry(needed),
+          isReplaced: matchesEntry(needed, entry),
+        }
       }),
     ),
   )
@@ -81,7 +91,12 @@ function lacksName({ verdict, cause, hello }: Connection): boolean {
 }
 
 /** Returns an entry that checks the connections to a name, unless another one allows them without a check. */
-function findChecking(reader: Reader, id: string, name: string, port: number): string | undefined {
+function findChecking(
+  reader: Reader,
+  id: string,
+  name: string,
+  port: number,
+): PolicyEntry | undefined {
   const endpoint = reader.get('endpoint', id)
   if (endpoint === undefined) return undefined
   const matching = entriesOf(policyInForce(reader, endpoint), 'egress').filter(
@@ -90,7 +105,5 @@ function findChecking(reader: Reader, id: string, name: string, port: number): s
       matchesName(entry.peer.name, name) &&
       coversService(entry, 'tcp', port),
   )
-  const [first] = matching
-  const isChecked = matching.every((entry) => checksPort(entry, endpoint, port))
-  return first !== undefined && isChecked ? formatEntry(first) : undefined
+  return matching.every((entry) => checksPort(entry, endpoint, port)) ? matching[0] : undefined
 }

@@ -1,9 +1,12 @@
 /** The meaning of plain DNS names for the containers that have started beside an agent of version 0.3.0. */
 import test, { type ExecutionContext } from 'ava'
+import { findMergeConflicts } from '../../backup/merge.ts'
+import { findPolicyDifference } from '../../driver/cni/policy.ts'
 import { applyStoredLists } from '../../driver/model/policy/stored-lists.ts'
 import { findListProblems } from '../../driver/reconcile/policy-problems.ts'
 import { announceAgent } from '../../topology/host-format.ts'
 import { referrers } from '../../topology/referrers.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
 import { hostId } from './agent.ts'
 import { ContainerWorld, type Settings, type WorldSettings } from './container-world.ts'
 
@@ -116,4 +119,26 @@ test("the record of this host's previous agent does not count", async (t) => {
   await world.store.transact((draft) => draft.put('hostAlive', { id: hostId, since }))
   await world.run('app', { labels: { egress } })
   t.deepEqual(checked('app'), ['a.example'])
+})
+
+test("CNI's CHECK accepts the earlier spelling of a list", async (t) => {
+  const { world } = await start(t)
+  await world.run('app', { labels: { egress } })
+  const endpoint = world.endpointOf('app')
+  t.is(endpoint ? findPolicyDifference(endpoint, { egress: egress.split(' ') }) : '', undefined)
+})
+
+test('a host with checking containers does not join a cluster that cannot read them', async (t) => {
+  const world = await ContainerWorld.start(t)
+  await world.run('app', { labels: { egress } })
+  const cluster = await openMemoryStore()
+  t.teardown(() => cluster.close())
+  await cluster.transact((draft) => {
+    draft.put('host', { id: 'old', name: 'old' })
+    draft.put('hostAlive', { id: 'old', since })
+  })
+  const conflicts = async () => (await findMergeConflicts(cluster, world.store, hostId)).join()
+  t.regex(await conflicts(), /on host old cannot read; upgrade all hosts first, or stop its/)
+  await cluster.transact((draft) => announceAgent(draft, 'old', since))
+  t.is(await conflicts(), '')
 })

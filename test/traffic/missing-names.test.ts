@@ -1,5 +1,6 @@
 /** The problem of a denied connection without a TLS server name. */
 import test from 'ava'
+import { formatProblem } from '../../problems/index.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import type { Connection, TrafficEvents } from '../../traffic/connection.ts'
 import { limits, reportMissingNames } from '../../traffic/missing-names.ts'
@@ -31,7 +32,9 @@ test('the latest destinations without a name are problems for a while', async (t
     stream.emit({ connections: [connection], gaps: [] })
   }
   const remedies = async () =>
-    (await scope.health.problems()).flatMap((one) => ('instead' in one ? one.instead : []))
+    (await scope.health.problems()).flatMap(
+      (one) => /or (.*), which/.exec(formatProblem(one))?.[1] ?? [],
+    )
 
   deny('a.example', { verdict: 'observed' })
   deny('a.example', { hello: { name: 'other.test', isSilent: false } })
@@ -40,7 +43,10 @@ test('the latest destinations without a name are problems for a while', async (t
   t.deepEqual(await remedies(), [])
   for (const _ of [1, 2]) deny('a.example')
   deny('a.test', { port: 8443 })
-  t.deepEqual((await remedies()).sort(), ['a.example:443/tcp', 'a.test:8443'])
+  t.deepEqual((await remedies()).sort(), [
+    'add a.example:443/tcp',
+    'replace the entry with a.test:8443',
+  ])
   for (let at = 0; at < 20; at++) deny(`n${at}.example`)
   t.is((await remedies()).length, limits.destinations)
   await clock.advance(limits.shownMs)
