@@ -8,6 +8,7 @@ import type { ConnectionTuple, PacketConnection } from '../packet/connection.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 import type { Guard } from '../packet/guard.ts'
 import type { Pools } from './pools.ts'
+import type { ServerNames } from './server-names.ts'
 
 /** A network interface that is attached to the datapath. */
 export interface Vport {
@@ -321,6 +322,8 @@ export interface Datapath {
   readonly connections: Connections | undefined
   /** Absent if the datapath cannot balance. With pools, flows ignore the tunnel fields of a recirculated packet. */
   readonly pools?: Pools | undefined
+  /** Absent if the kernel cannot check TLS server names. */
+  readonly serverNames?: ServerNames | undefined
   /** Absent if the kernel cannot record traffic. */
   readonly sensor?: Sensor | undefined
   /** The detected kernel features, for display. */

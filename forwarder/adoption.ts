@@ -6,6 +6,7 @@
  * hop, and an address or port rewrite reveals a NAT translation.
  */
 
+import { isDeepStrictEqual } from 'node:util'
 import { type Datapath, type InstalledFlow, passesMax } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
 import { parseIp, parseIpv6, parseMac } from '../packet/address.ts'
@@ -229,7 +230,7 @@ function equalLists(a: readonly Action[], b: readonly Action[]): boolean {
 function equalActions(a: Action, b: Action | undefined): boolean {
   if (b === undefined || a.kind !== b.kind) return false
   if (a.kind === 'output' && b.kind === 'output') return a.port === b.port
-  if (a.kind === 'track' && b.kind === 'track' && a.owner !== b.owner) return false
+  if (a.kind === 'track' && b.kind === 'track') return isDeepStrictEqual(a, b)
   if (a.kind === 'ct' && b.kind === 'ct') return formatCt(a) === formatCt(b)
   if (a.kind === 'checkPacketLength' && b.kind === 'checkPacketLength')
     return (

@@ -79,11 +79,11 @@ export class Delivery {
   readonly #widening: Widening | undefined
 
   constructor(dependencies: DeliveryDependencies) {
-    const { datapath, topology, flows, sim } = dependencies
+    const { datapath, topology, flows, sim, now, portLimit } = dependencies
     this.#dependencies = dependencies
     this.denials = new Denials(datapath, topology, flows, dependencies.points)
     const invalidate = (tags: readonly Tag[]) => flows.invalidate(tags)
-    this.tls = new Inspector({ datapath, topology, now: dependencies.now, invalidate })
+    this.tls = new Inspector({ datapath, topology, now, invalidate, portLimit })
     this.#widening = datapath.capabilities.guard ? new Widening(topology) : undefined
     this.#executor = new Executor(datapath)
     this.#replies = new ReplyCheck(datapath, topology)

@@ -3,7 +3,8 @@
 import { type Datapath, DatapathError, type Offload } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
 import { word } from '../packet/flow-key.ts'
-import { inPortWord } from '../packet/key-fields.ts'
+import { inPortWord, tcpFlags } from '../packet/key-fields.ts'
+import { tcpSyn } from '../packet/tcp.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
 import { actionsOf, branches, fragmentPacket, halves } from './flow/actions.ts'
 import type { PacketContext } from './packet-context.ts'
@@ -27,7 +28,9 @@ export class Executor {
   /** Sends a packet as its simulation specifies. */
   forward(sim: Simulation, current: PacketContext): void {
     const packet = sim.context.quotes.rewrite(current.packet)
-    let actions = actionsOf(sim)
+    // The agent has checked the packet's server name. Only the datapath can begin the check of a new connection.
+    const isChecked = sim.inspection?.names !== undefined && (tcpFlags(current.key) & tcpSyn) === 0
+    let actions = isChecked ? actionsOf(sim).map(withoutNames) : actionsOf(sim)
     if (packet !== current.packet) {
       // Connection tracking must see the packet as it was received.
       const [first, rest] = splitTracking(actions)
@@ -80,4 +83,10 @@ export class Executor {
       for (const piece of pieces) this.execute(packet, offload, inPort, piece)
     }
   }
+}
+
+function withoutNames(action: Action): Action {
+  if (action.kind !== 'track') return action
+  const { names: _, ...unchecked } = action
+  return unchecked
 }

@@ -40,7 +40,7 @@ import {
 import { packetAt, type TraceResult, tracePacket } from './observe/trace.ts'
 import { Traffic } from './observe/traffic.ts'
 import { Exhaustion } from './offload/exhaustion.ts'
-import { Migration } from './offload/migration.ts'
+import { Migration, limits as migrationLimits } from './offload/migration.ts'
 import { placementKinds } from './offload/placement.ts'
 import { PathProbes, promisesOf } from './path-probe.ts'
 import { FlowPreparation } from './prepare/preparation.ts'
@@ -192,6 +192,7 @@ export class Forwarder {
       blocks: this.#blocks,
       sim: this.#sim,
       now,
+      portLimit: options.portConnectionLimit ?? migrationLimits.ofPort,
     })
     this.traffic = this.#createTraffic()
     this.tls = this.#delivery.tls
@@ -372,6 +373,7 @@ export class Forwarder {
     if (this.#isSettled) this.traffic.prepareResolved(addresses)
     const tags = this.topology.portPolicies.setResolved(addresses, isMember)
     this.preparation.renewing(() => this.#follow(tags))
+    if (isMember) this.preparation.expect(addresses)
   }
 
   /** Processes up to `budget` upcalls without blocking, and returns their number. */
@@ -396,7 +398,13 @@ export class Forwarder {
         this.#receive(upcall)
       }),
     )
+    if (vports.size > 0) this.collectNames()
     for (const vport of unfinished) this.traffic.noteLoss(this.topology.portOf(vport)?.id ?? '')
+  }
+
+  /** Brings the record of TLS server names up to date. With `isDue`, it hardly waits for a hello. */
+  collectNames(isDue = false): void {
+    for (const port of this.tls.tick(isDue)) this.traffic.noteLoss(port)
   }
 
   /** Installs some of the flows whose packets have not arrived yet. Returns whether there are more. */
@@ -419,7 +427,7 @@ export class Forwarder {
     if (nowMs < this.#nextCheckMs) return
     this.#nextCheckMs = nowMs + limits.checkMs
     this.#delivery.denials.tick(nowMs)
-    this.tls.tables.tick()
+    this.collectNames()
     this.preparation.check()
     this.#follow(this.#delivery.floods.tick(nowMs))
     this.#probes.refreshHosts(nowMs)
@@ -567,7 +575,7 @@ export class Forwarder {
       problems: [
         ...this.#tunnels.problems(),
         ...this.#meters.problems(),
-        ...this.tls.tables.problems(),
+        ...this.tls.refusals.problems(),
         ...this.preparation.problems(this.#now()),
         ...this.traffic.problems,
         ...this.#balancing.problems,

@@ -82,6 +82,8 @@ export function generatedPacket(
 
 /** The dependencies of packet processing. */
 export interface DeliveryDependencies {
+  /** The connections of one container. */
+  readonly portLimit: number
   readonly datapath: Datapath
   readonly topology: VirtualTopology
   readonly flows: FlowInstaller

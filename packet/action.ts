@@ -79,6 +79,11 @@ export type Action =
       readonly mark: number
       /** See `CtAction.owner`. Must not be 0. */
       readonly owner?: number
+      /**
+       * For a datapath with `serverNames`, and a flow of whole TCP segments: the sorted TLS server names that the
+       * connection may have. One that starts with `*.` is a wildcard. A packet that does not pass goes to the agent.
+       */
+      readonly names?: readonly string[]
     }
   /**
    * Passes only replies on a tracked connection of the zone. That includes ICMP errors about the connection,

@@ -6,6 +6,16 @@
 /** The number of bytes, including record headers, within which a hello must end. */
 export const helloSizeMax = 16_384
 
+/** The limits of a connection's opening, up to the server's acknowledgment of the hello. */
+export const handshakeLimits = {
+  /** The number of segments into which a hello may be split. Each one is parsed with all earlier ones. */
+  segments: 64,
+  /** The distance from the start of a stream beyond which a segment cannot belong to it. */
+  window: 1 << 24,
+  /** The time for which an unacknowledged hello is remembered after its last bytes, whatever the client sends. */
+  lingerMs: 10_000,
+} as const
+
 /** What the first bytes of a TCP stream contain. Names are in lower case. */
 export type ClientHello =
   /** More bytes can complete it. `name` is present as soon as the bytes contain it. */

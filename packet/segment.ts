@@ -8,8 +8,9 @@ export type Segment = Pick<Tcp, 'sequence' | 'acknowledgment' | 'flags' | 'optio
 
 const headerSize = 20
 /** The size to which a short Ethernet frame is padded, with a VLAN tag. */
-const paddedSize = 64
-const optionKinds = { end: 0, noOperation: 1, multipath: 30 } as const
+export const paddedSize = 64
+/** The kinds of TCP options. */
+export const optionKinds = { end: 0, noOperation: 1, multipath: 30 } as const
 
 /**
  * Reads the segment of an unfragmented TCP packet. Returns undefined if the lengths disagree, because segmentation

@@ -81,7 +81,8 @@ function formatAction(action: Action): string {
       return 'hash(l4)'
     case 'track': {
       const owner = action.owner === undefined ? '' : `,owner=${action.owner}`
-      return `track(zone=${action.zone},mark=${formatHex(action.mark)}${owner})`
+      const names = action.names === undefined ? '' : `,names=${action.names.join('+')}`
+      return `track(zone=${action.zone},mark=${formatHex(action.mark)}${owner}${names})`
     }
     case 'checkReply': {
       const otherwise = action.isRefused ? 'userspace' : 'drop'
@@ -210,7 +211,8 @@ function parseZone(scanner: Scanner): { readonly zone: number; readonly mark: nu
 function parseTrack(scanner: Scanner): Action {
   const given = parseZone(scanner)
   const owned = scanner.takes(',owner=') && { owner: parseNumber(scanner, 'decimal', 32) }
-  return endAt(scanner, ')', { kind: 'track', ...given, ...owned })
+  const checked = scanner.takes(',names=') && { names: scanner.word().split('+').sort() }
+  return endAt(scanner, ')', { kind: 'track', ...given, ...owned, ...checked })
 }
 
 function parseCheckReply(scanner: Scanner): Action {

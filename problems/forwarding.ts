@@ -30,8 +30,6 @@ interface FullPort {
 interface TlsLimit {
   readonly port: string
   readonly count: number
-  readonly connections: number
-  readonly heldKib: number
 }
 
 const reuseConnections = 'have clients reuse their connections'
@@ -72,9 +70,9 @@ export const forwardingProblems = {
     const remedy = 'check midonet dpctl dump-conntrack, or raise MIDONET_PORT_CONNECTION_LIMIT'
     return `ports have reached the limit of ${limit} tracked connections: ${list}; ${remedy}`
   },
-  'tls-limit': ({ port, count, connections, heldKib }: TlsLimit) =>
-    `${count} packets from ${port} were dropped: entries with /tls allow a container ${connections} open ` +
-    `connections and ${heldKib} KiB of unacknowledged hellos; ${reuseConnections}, or remove /tls from the entry`,
+  'tls-limit': ({ port, count }: TlsLimit) =>
+    `${count} packets from ${port} were dropped: it has too many TLS connections whose server has not acknowledged ` +
+    `the ClientHello; check that its servers respond, and ${reuseConnections}`,
   'datapath-nat-ports-exhausted': ({ count }: { count: number }) => {
     const cause = 'all ports of the SNAT address are in use for one server'
     const remedy = `check midonet dpctl dump-conntrack, and ${reuseConnections}`

@@ -20,9 +20,9 @@ export class TrafficReports {
 
   /** Reads the sensor now, or the sensor and the denials of `ports`, and reports. Returns whether more is waiting. */
   read(ports: readonly string[] | undefined): boolean {
-    const { traffic, tls } = this.#forwarder
-    tls.tables.tick(true)
+    const { traffic } = this.#forwarder
     const hasMore = ports === undefined ? traffic.step(true) : traffic.catchUpWith(new Set(ports))
+    this.#forwarder.collectNames(true)
     this.flush(true)
     return hasMore
   }

@@ -1,6 +1,6 @@
 /**
- * The file of the connections whose TLS server name has been verified. Nothing else shows their names to the next
- * agent, so each change is appended at once. The file is in the run directory, and a reboot ends it with them.
+ * The file of the connections whose TLS server name the agent alone has verified. Nothing else shows their names to
+ * the next agent, so each change is appended at once. The file is in the run directory, and a reboot ends it with them.
  */
 import { closeSync, openSync, rmSync, writeFileSync, writeSync } from 'node:fs'
 import { fromJsonLines, readIfExists, toJsonLines, writeAtomic } from '../../files/file.ts'
@@ -21,13 +21,13 @@ export function verifiedFileOf(stateFile: string): string {
 /** Keeps the file equal to the tables. No method throws. */
 export class VerifiedFile {
   readonly #path: string
-  readonly #tables: Pick<TlsTables, 'restore' | 'verified' | 'takeChanges'>
+  readonly #tables: Pick<TlsTables, 'verified' | 'takeChanges'>
   #fd: number | undefined
   /** The number of lines that may still be appended. */
   #room = 0
   #failure: { readonly reason: string; readonly retryMs: number } | undefined
 
-  constructor(path: string, tables: Pick<TlsTables, 'restore' | 'verified' | 'takeChanges'>) {
+  constructor(path: string, tables: Pick<TlsTables, 'verified' | 'takeChanges'>) {
     this.#path = path
     this.#tables = tables
   }
@@ -37,20 +37,21 @@ export class VerifiedFile {
     return this.#failure?.reason
   }
 
-  /** Gives the previous agent's connections to the tables. Those that cannot be read are reset. */
-  load(): void {
+  /** Returns the previous agent's connections. Those that cannot be read are reset. */
+  load(): readonly VerifiedLine[] {
     const warn = (reason: string) => {
-      const effect = 'the open connections of entries with /tls are reset'
+      const effect = 'the open connections whose TLS server name was checked are reset'
       writeSync(2, `midonet: warning: cannot read ${this.#path}, so ${effect}: ${reason}\n`)
     }
     try {
       const { values, damaged } = fromJsonLines(readIfExists(this.#path) ?? '', isLine)
       // A damaged line may be the end of a connection whose ports are in use again.
-      if (damaged > 0) warn(`${damaged} lines are damaged`)
-      else this.#tables.restore(values)
+      if (damaged === 0) return values
+      warn(`${damaged} lines are damaged`)
     } catch (error) {
       warn(errorMessage(error))
     }
+    return []
   }
 
   /** Writes the changes. It is cheap if there are none. */

@@ -331,7 +331,7 @@ function handleRequest(
       forwarder.apply(request.batch)
       // Adoption would otherwise remove the flows of open connections to these addresses.
       forwarder.setResolved(request.resolved, true)
-      verified.load()
+      forwarder.tls.restore(verified.load())
       forwarder.adopt(readStateFile(stateFile))
       if (mark.reach(request.batch.revision)) send({ kind: 'applied' })
       return

@@ -48,6 +48,7 @@ import { chainMax, entry, hopAddresses, outputsMax, slot, slotPayload, table } f
 import { callLocate, emitLocate } from './locate.ts'
 import { emitMeter } from './meter.ts'
 import { emitRecirculate } from './recirculate.ts'
+import { callCheckName, emitCheckName, nameResult } from './server-name/program.ts'
 import { emitUpcalls } from './upcall.ts'
 
 const { headers, scratch } = stack
@@ -63,7 +64,7 @@ export interface ActionSettings {
   readonly withMiss: boolean
   /** Whether the key has tunnel fields, which upcalls must then include. */
   readonly isTunnel: boolean
-  /** Whether the program runs `flood` slots, which need BTF. */
+  /** Whether the program runs `flood` slots and checks server names, which need BTF. */
   readonly withFloods: boolean
 }
 
@@ -120,7 +121,7 @@ export function emitActions(
   emitMeter(a)
   emitAdvertiseSlot(a)
   emitCheckLength(a)
-  emitTracking(a, withMiss)
+  emitTracking(a, withMiss, withFloods)
   // Without BTF, a port's program has one pass, so the verifier need not check `ct`.
   const withCt = withFloods || !withMiss
   if (withCt) emitRecirculate(a, withMiss)
@@ -144,6 +145,7 @@ export function emitActions(
   if (withCt) emitCt(a)
   emitAdvertise(a)
   if (withFloods) emitFloodFunctions(a)
+  if (withFloods) emitCheckName(a, withMiss)
 }
 
 /**
@@ -152,16 +154,25 @@ export function emitActions(
  *
  *   result = trackConnection(action)
  *   if (result == pass) goto advance
+ *   if (result == unverified) goto checkName(action) == pass ? advance : userspace
  *   if (mayUpcall && (result == stale || action[1] != 0)) goto userspace
  *   goto drop
  */
-function emitTracking(a: Assembler, mayUpcall: boolean): void {
+function emitTracking(a: Assembler, mayUpcall: boolean, withNames: boolean): void {
   // Another slot always follows, so the verifier need not check the call for the last slot of each entry.
   a.label('track')
   a.label('checkReply')
   a.when(slotIndex, 'ge', entry.slotCount - 1, 'drop')
   callForSlot(a, 'trackConnection')
   a.when(r0, 'eq', trackResult.pass, 'advance')
+  if (withNames) {
+    a.when(r0, 'ne', trackResult.unverified, 'notPassed')
+    callCheckName(a)
+    a.op32('mov', r0, r0)
+    a.when(r0, 'eq', nameResult.pass, 'advance')
+    a.jump('userspace')
+    a.label('notPassed')
+  }
   if (!mayUpcall) a.jump('drop')
   else {
     a.when(r0, 'eq', trackResult.stale, 'userspace')

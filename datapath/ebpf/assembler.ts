@@ -73,6 +73,8 @@ export interface ProgramFunction {
   readonly at: number
   /** Whether the verifier checks the function independently of its callers. See btf.ts. */
   readonly isGlobal: boolean
+  /** The number of integers that a global function takes after the context. */
+  readonly integers: number
 }
 
 const widths: Record<Width, number> = { u8: 0x10, u16: 0x08, u32: 0x00, u64: 0x18 }
@@ -132,7 +134,7 @@ export class Assembler {
   readonly #labels = new Map<string, number>()
   readonly #jumps: { readonly at: number; readonly label: string; readonly call: boolean }[] = []
   readonly #relocations: Relocation[] = []
-  readonly #functions: ProgramFunction[] = [{ name: 'main', at: 0, isGlobal: false }]
+  readonly #functions: ProgramFunction[] = [{ name: 'main', at: 0, isGlobal: false, integers: 0 }]
   #labelCount = 0
   #hasLocalLabels = false
 
@@ -158,8 +160,9 @@ export class Assembler {
   }
 
   /** Starts a function and defines its name as a label. */
-  begin(name: string, linkage: 'static' | 'global' = 'static'): this {
-    this.#functions.push({ name, at: this.#instructions.length, isGlobal: linkage === 'global' })
+  begin(name: string, linkage: 'static' | 'global' = 'static', integers = 1): this {
+    const at = this.#instructions.length
+    this.#functions.push({ name, at, isGlobal: linkage === 'global', integers })
     return this.label(name)
   }
 

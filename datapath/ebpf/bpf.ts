@@ -22,15 +22,16 @@ const command = {
   loadTypes: 18,
   pop: 21,
   lookupBatch: 24,
+  takeBatch: 25,
 } as const
 const programTypeTc = 3 // BPF_PROG_TYPE_SCHED_CLS
-/** BPF_MAP_TYPE_HASH, _ARRAY, _LRU_HASH, _LPM_TRIE, _QUEUE */
-const mapTypes = { hash: 1, array: 2, recent: 9, prefix: 11, queue: 22 } as const
+/** BPF_MAP_TYPE_HASH, _ARRAY, _PERCPU_ARRAY, _LRU_HASH, _LPM_TRIE, _QUEUE */
+const mapTypes = { hash: 1, array: 2, perCpu: 6, recent: 9, prefix: 11, queue: 22 } as const
 /** BPF_F_NO_PREALLOC for hashes and tries, BPF_F_MMAPABLE for arrays. */
-const mapFlags = { hash: 1, array: 1024, recent: 0, prefix: 1, queue: 0 } as const
+const mapFlags = { hash: 1, array: 1024, perCpu: 0, recent: 0, prefix: 1, queue: 0 } as const
 const noExist = 1
-/** The number of entries that one batch lookup reads. */
-const batchSize = 4_096
+/** The most entries and bytes that one batch lookup reads. */
+const batchMax = { entries: 4_096, bytes: 1 << 20 } as const
 const nameMax = 15
 const logSize = 1 << 20
 /** The programs call no GPL-only helper, so they need no GPL-compatible licence. */
@@ -144,6 +145,14 @@ export class BpfMap {
     return this.#key.words
   }
 
+  get keyBytes(): Uint8Array {
+    return this.#key.bytes
+  }
+
+  get valueBytes(): Uint8Array {
+    return this.#value.bytes
+  }
+
   get valueView(): DataView {
     return this.#value.view
   }
@@ -200,10 +209,12 @@ export class BpfMap {
 
   /**
    * Iterates over all keys and values in batches (Linux 5.6 or later). A batch is valid until the next batch
-   * of this map is read. Entries that change during the iteration may be skipped or repeated.
+   * of this map is read. Entries that change during the iteration may be skipped or repeated. `removes` empties
+   * the map on the way.
    */
-  *batches(): Iterable<Batch> {
+  *batches(removes = false): Iterable<Batch> {
     const { keySize, valueSize, count: size } = this.shape
+    const batchSize = Math.min(batchMax.entries, Math.floor(batchMax.bytes / (keySize + valueSize)))
     // Native memory is never freed, so all readers of the map share these buffers.
     this.#batch ??= {
       keys: arena(keySize * batchSize),
@@ -218,7 +229,7 @@ export class BpfMap {
         .pointer(0, next === undefined ? 0 : cursor.address)
         .pointer(8, cursor.address)
       attr.pointer(16, keys.address).pointer(24, values.address).u32(32, batchSize).u32(36, this.fd)
-      const result = attr.call(command.lookupBatch, 56)
+      const result = attr.call(removes ? command.takeBatch : command.lookupBatch, 56)
       const isLast = result < 0 && errnoName(-result) === 'ENOENT'
       if (result < 0 && !isLast) throw this.#error('reading', result)
       next = cursor.view.getUint32(0, true)

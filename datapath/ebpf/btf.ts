@@ -13,7 +13,9 @@ const globalLinkage = 1
 const magicAndVersion = 0x0001_eb9f
 const headerSize = 24
 /** Type ids. BTF numbers the types from 1 in order of definition. */
-const id = { int: 1, context: 2, pointer: 3, unchecked: 4, global: 5, firstFunction: 6 } as const
+const id = { int: 1, context: 2, pointer: 3, firstPrototype: 4, firstFunction: 9 } as const
+/** There is a prototype for each number of integers that fits into the registers. */
+const integerCounts = [0, 1, 2, 3, 4] as const
 
 /** The BTF data of a program. */
 export interface FunctionTypes {
@@ -23,7 +25,7 @@ export interface FunctionTypes {
   readonly functions: Uint32Array
 }
 
-/** Builds the BTF data. A global function takes the context and an integer, and returns an integer. */
+/** Builds the BTF data. A global function takes the context and integers, and returns an integer. */
 export function describeFunctions({ functions }: Program): FunctionTypes {
   let names = '\0'
   const name = (text: string): number => {
@@ -34,12 +36,14 @@ export function describeFunctions({ functions }: Program): FunctionTypes {
     ...[name('int'), kind.int << 24, 4, 32],
     ...[name('__sk_buff'), kind.struct << 24, 0],
     ...[0, kind.pointer << 24, id.context],
-    ...[0, (kind.prototype << 24) | 1, id.int, name('context'), id.pointer],
-    ...[0, (kind.prototype << 24) | 2, id.int, name('context'), id.pointer, name('value'), id.int],
+    ...integerCounts.flatMap((count) => [
+      ...[0, (kind.prototype << 24) | (1 + count), id.int, name('context'), id.pointer],
+      ...integerCounts.slice(0, count).flatMap((index) => [name(`value${index}`), id.int]),
+    ]),
     ...functions.flatMap((fn) => [
       name(fn.name),
       (kind.func << 24) | (fn.isGlobal ? globalLinkage : 0),
-      fn.isGlobal ? id.global : id.unchecked,
+      id.firstPrototype + (fn.isGlobal ? fn.integers : 0),
     ]),
   ]
   const size = 4 * words.length

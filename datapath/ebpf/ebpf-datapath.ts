@@ -55,6 +55,9 @@ import { PoolMap } from './pool/pool-map.ts'
 import { PortTable } from './port-table.ts'
 import { mergeRecircState } from './recirculate.ts'
 import { SensorReader } from './sensor/reader.ts'
+import { nameCharacters } from './server-name/hello.ts'
+import { Locks } from './server-name/locks.ts'
+import { ServerNameMaps } from './server-name/server-name-maps.ts'
 import { keepTap, openTap, PacketSender, queueLength, type Tap, UpcallReader } from './tap.ts'
 import { UpcallQueue } from './upcall-queue.ts'
 
@@ -110,6 +113,7 @@ export function openEbpfDatapath({
     // Load the program now, so that the first port does not wait for the verifier.
     debug('%s: ports run program %d', name, programs.port.id)
     maps.table.view.setUint32(table.upcallPort, upcalls.index, true)
+    maps.table.bytes.set(nameCharacters(), table.nameCharacters)
     const sending = {
       index: execute.index,
       interfaceName: `${name}-in`,
@@ -160,6 +164,7 @@ class KernelDatapath implements EbpfDatapath {
   readonly connections: ConnectionMap
   readonly pools: PoolMap | undefined
   readonly sensor: SensorReader
+  readonly serverNames: ServerNameMaps | undefined
   readonly wakeFd: number
 
   readonly #dependencies: Dependencies
@@ -200,7 +205,11 @@ class KernelDatapath implements EbpfDatapath {
       'tracked connections',
     ]
     this.#flows = new FlowStore(maps, monotonicMs, programs.floods)
-    this.connections = new ConnectionMap(maps, dependencies.now)
+    const locks = new Locks(maps.byName.locks)
+    this.connections = new ConnectionMap(maps, locks, dependencies.now)
+    this.serverNames = programs.checksNames
+      ? new ServerNameMaps(maps, this.#flows.names, locks, dependencies.now)
+      : undefined
     this.pools = ct ? new PoolMap(maps, dependencies.now) : undefined
     this.sensor = new SensorReader(maps.byName, undefined, maps.cpus)
     this.#ports = new PortTable({

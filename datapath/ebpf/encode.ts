@@ -12,6 +12,8 @@ import { DatapathError } from '../datapath.ts'
 import { decodeRecirculation, encodeRecirculation, splitRecirculation } from './encode-ct.ts'
 import { type FloodAction, type FloodTable, isFloodAction } from './flood-table.ts'
 import { chainMax, entry, hopAddresses, outputsMax, slot, slotPayload } from './layout.ts'
+import { emptySet, setAt } from './server-name/layout.ts'
+import type { NameSets } from './server-name/name-sets.ts'
 
 /** The capacity of a chain. Every entry but the last uses one slot as the link. */
 export const slotsMax = (chainMax - 1) * (entry.slotCount - 1) + entry.slotCount
@@ -28,10 +30,12 @@ export class SlotList {
   readonly #view = new DataView(this.bytes.buffer)
   #count = 0
   readonly #floods: FloodTable | undefined
+  readonly #names: NameSets | undefined
 
-  /** `floods` is undefined if the programs cannot run `flood` slots. */
-  constructor(floods?: FloodTable) {
+  /** `floods` is undefined if the programs cannot run `flood` slots. Without `names`, no name is allowed. */
+  constructor(floods?: FloodTable, names?: NameSets) {
     this.#floods = floods
+    this.#names = names
   }
 
   get count(): number {
@@ -179,10 +183,16 @@ export class SlotList {
       case 'checkReply':
         this.#view.setUint32(at, action.zone, true)
         this.#view.setUint32(at + 4, action.mark, true)
-        if (action.kind === 'track') this.#view.setUint32(at + 8, action.owner ?? 0, true)
+        if (action.kind === 'track') this.#track(action, at)
         else bytes[at - slotPayload + 1] = action.isRefused ? 1 : 0
         break
     }
+  }
+
+  #track({ owner = 0, names }: Extract<Action, { kind: 'track' }>, at: number): void {
+    this.#view.setUint32(at + 8, owner, true)
+    if (names === undefined) return
+    this.#view.setUint32(at - slotPayload + setAt, this.#names?.store(names) ?? emptySet, true)
   }
 
   /** Adds a slot, or merges the TTL into the last slot if that is a `setEth`, making it a `hop`. */
@@ -265,14 +275,18 @@ export function itemsOfSlot(view: DataView, at: number): readonly number[] {
 }
 
 /** Decodes slots. Returns undefined if a slot has an unknown kind. */
-export function decodeSlots(bytes: Uint8Array, floods?: FloodTable): readonly Action[] | undefined {
+export function decodeSlots(
+  bytes: Uint8Array,
+  floods?: FloodTable,
+  names?: NameSets,
+): readonly Action[] | undefined {
   const actions: Action[] = []
   let tunnelSrc: bigint | undefined
   for (let start = 0; start < bytes.length; start += entry.slotSize) {
     const kind = bytes[start] ?? slot.end
     if (kind === slot.end) break
     if (kind === slot.checkLength && start === 0) {
-      const lessEqual = decodeSlots(bytes.subarray(entry.slotSize), floods)
+      const lessEqual = decodeSlots(bytes.subarray(entry.slotSize), floods, names)
       return lessEqual && [decodeCheckLength(bytes, lessEqual)]
     }
     if (kind === slot.natRange || kind === slot.recirculate)
@@ -288,14 +302,20 @@ export function decodeSlots(bytes: Uint8Array, floods?: FloodTable): readonly Ac
       continue
     }
     const decoded =
-      kind === slot.setTunnel6 ? decodeTunnel6(slotBytes, tunnelSrc) : decodeSlot(kind, slotBytes)
+      kind === slot.setTunnel6
+        ? decodeTunnel6(slotBytes, tunnelSrc)
+        : decodeSlot(kind, slotBytes, names)
     if (decoded === undefined) return undefined
     actions.push(...decoded)
   }
   return actions
 }
 
-function decodeSlot(kind: number, bytes: Uint8Array): readonly Action[] | undefined {
+function decodeSlot(
+  kind: number,
+  bytes: Uint8Array,
+  names?: NameSets,
+): readonly Action[] | undefined {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   const at = slotPayload
   const word = (index: number): number => view.getUint32(at + 4 * index, true)
@@ -349,13 +369,23 @@ function decodeSlot(kind: number, bytes: Uint8Array): readonly Action[] | undefi
     case slot.userspace:
       return [{ kind: 'userspace', reason: word(0) }]
     case slot.track:
-      return [
-        { kind: 'track', zone: word(0), mark: word(1), ...(word(2) !== 0 && { owner: word(2) }) },
-      ]
+      return [decodeTrack(view, names)]
     case slot.checkReply:
       return [{ kind: 'checkReply', zone: word(0), mark: word(1), isRefused: bytes[1] === 1 }]
     default:
       return undefined
+  }
+}
+
+function decodeTrack(view: DataView, sets: NameSets | undefined): Action {
+  const word = (index: number): number => view.getUint32(slotPayload + 4 * index, true)
+  const set = view.getUint32(setAt, true)
+  return {
+    kind: 'track',
+    zone: word(0),
+    mark: word(1),
+    ...(word(2) !== 0 && { owner: word(2) }),
+    ...(set !== 0 && { names: sets?.read(set) ?? [] }),
   }
 }
 

@@ -36,6 +36,8 @@ import {
 import { GuardTable } from './lookup/guard-table.ts'
 import { type Maps, maskIdWord } from './maps.ts'
 import { MaskTable } from './mask-table.ts'
+import { setAt } from './server-name/layout.ts'
+import { NameSets } from './server-name/name-sets.ts'
 
 interface Flow {
   readonly id: FlowId
@@ -57,6 +59,7 @@ const nanosecondsPerMillisecond = 1_000_000
 
 /** Installs, removes and reads flows. */
 export class FlowStore {
+  readonly names: NameSets
   readonly #maps: Maps
   readonly #masks: MaskTable
   readonly #pool: EntryPool
@@ -90,7 +93,8 @@ export class FlowStore {
     this.#masks.prune()
     this.#pool = new EntryPool(executeEntries, this.#entryCount, now, (index) => used.has(index))
     this.#floods = new FloodTable(maps.floods, now, () => this.#floodLists())
-    this.#slots = new SlotList(withFloods ? this.#floods : undefined)
+    this.names = new NameSets(maps.byName.names, () => this.#nameSets())
+    this.#slots = new SlotList(withFloods ? this.#floods : undefined, this.names)
   }
 
   get flowCount(): number {
@@ -123,6 +127,14 @@ export class FlowStore {
       if (kind === slot.flood) lists.push(...itemsOfSlot(this.#maps.entries.view, at))
     })
     return lists
+  }
+
+  #nameSets(): readonly number[] {
+    const sets: number[] = []
+    this.#visitSlots((kind, at) => {
+      if (kind === slot.track) sets.push(this.#maps.entries.view.getUint32(at + setAt, true))
+    })
+    return sets
   }
 
   /** Passes the kind and the offset of every slot to `visit`, without decoding any. */
@@ -412,7 +424,7 @@ export class FlowStore {
       slots.set(bytes.subarray(start, end), size)
       size += end - start
     }
-    return decodeSlots(slots.subarray(0, size), this.#floods)
+    return decodeSlots(slots.subarray(0, size), this.#floods, this.names)
   }
 }
 

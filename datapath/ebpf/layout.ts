@@ -15,7 +15,7 @@
  *   zones        hash: zone -> connection counts, limit, number of connections dropped at the limit
  *   datagrams    LRU hash: zone, IP Identification, addresses -> state of the first fragment
  *
- * The folders sensor, cpu and pool describe more maps.
+ * The folders sensor, cpu, pool and server-name describe more maps.
  *
  * An entry has three action slots. A longer action list is a chain of entries, each linked to the next by its
  * last slot. To replace the actions of a flow, the agent writes new entries and then switches over with one
@@ -84,6 +84,8 @@ export const table = {
   ringMask: 124,
   /** The generation of the last removal in each of the `flowGroups`. It voids the results that CPUs have cached. */
   voidedAt: 512,
+  /** 128 bytes. See server-name/hello.ts. */
+  nameCharacters: 1024,
   masks: 1152,
   maskSize: 88,
   /** The offset of the words within a mask. The first field of a mask is 1 while it is in use. */
@@ -172,7 +174,7 @@ export const slot = {
   /** The source address of an IPv6 tunnel header. The next slot must be `setTunnel6`. */
   tunnelSrc6: 21,
   setTunnel6: 22,
-  /** The payload is the zone, the mark and the owner (or 0). */
+  /** The payload is the zone, the mark, the owner (or 0) and the set of server names (or 0). */
   track: 23,
   /** The payload is the zone and the mark. A non-reply goes to the agent if byte 1 is 1, and is dropped otherwise. */
   checkReply: 24,
@@ -330,7 +332,7 @@ export const connection = {
   other: 20,
   /**
    * Under a directed key, the TCP sequence state of that direction. Under an undirected key, the state of the
-   * original direction; the state of the reply direction is then at `other`.
+   * original direction; that of the reply direction is then at `other`, before `checked` of server-name/layout.ts.
    */
   numbers: 56,
   size: 64,
@@ -406,3 +408,9 @@ export type MapName =
   | 'cpus'
   | 'pools'
   | 'affinities'
+  | 'names'
+  | 'hellos'
+  | 'locks'
+  | 'sent'
+  | 'nameUse'
+  | 'scratch'

@@ -56,6 +56,11 @@ export class Programs {
     return this.#hasTypes
   }
 
+  /** Whether the programs check TLS server names. */
+  get checksNames(): boolean {
+    return this.#hasTypes
+  }
+
   /** The program for ordinary vports. @throws DatapathError with the verifier log */
   get port(): Loaded {
     return this.#get('port', () => this.#loadPort(false))

@@ -32,6 +32,7 @@ import {
 } from './layout.ts'
 import { poolShapes } from './pool/layout.ts'
 import { sensorShapes } from './sensor/layout.ts'
+import { serverNameShapes } from './server-name/layout.ts'
 
 /** The open maps of a datapath. */
 export interface Maps {
@@ -80,6 +81,7 @@ const shapes: Readonly<Record<Exclude<MapName, 'cpus' | Ring>, MapShape>> = {
   },
   ...sensorShapes,
   ...poolShapes,
+  ...serverNameShapes,
 }
 
 /** The index of the mask id among the words of a `flows` key. */

@@ -353,6 +353,7 @@ function noteUse(entry: Aging, usedMs: number): void {
 }
 
 function isRefusing(action: Action): boolean {
+  if (action.kind === 'track') return action.names !== undefined
   return action.kind === 'checkReply' && action.isRefused
 }
 

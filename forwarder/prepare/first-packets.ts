@@ -8,10 +8,17 @@ import {
   wordsOf6,
 } from '../../packet/address6.ts'
 import { arpRequest } from '../../packet/arp.ts'
-import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoIcmpv6 } from '../../packet/extract.ts'
+import {
+  etherTypeArp,
+  etherTypeIpv4,
+  etherTypeIpv6,
+  protoIcmpv6,
+  protoTcp,
+} from '../../packet/extract.ts'
 import { createKey, type FlowKey, writeField } from '../../packet/flow-key.ts'
 import type { Range } from '../../packet/guard.ts'
 import { ipDstWord, ipSrcWord } from '../../packet/key-fields.ts'
+import { tcpSyn } from '../../packet/tcp.ts'
 import { tunnelSourceOf } from '../../packet/tunnel-source.ts'
 import type { Bound } from '../../problems/shares.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
@@ -115,6 +122,19 @@ export class FirstPackets {
     this.send([port.vport], own, { mac: gateway.mac, address })
     for (const [vport, host, router] of this.exitsOf(gateway.port, address))
       this.send([vport], { ...host, address }, { ...own, mac: router.mac })
+  }
+
+  /** Adds the TCP connections of a local workload to some ports of one external address. */
+  addRequests(port: VirtualBridgePort, address: Address, serverPorts: readonly number[]): void {
+    const own = this.nodesOf(port).find((node) => typeof node.address === typeof address)
+    const gateway = own && this.gatewayOf(port, own)
+    if (own === undefined || gateway === undefined) return
+    for (const onlyPort of serverPorts) {
+      const key = ipKeyOf([port.vport], own, { mac: gateway.mac, address, onlyPort })
+      writeField(key, 'ipProto', protoTcp)
+      writeField(key, 'tcpFlags', tcpSyn)
+      this.singles.push(key)
+    }
   }
 
   /** Returns the local exits of a gateway's router, each with the host's and the router's end. */

@@ -3,9 +3,11 @@
 import { parseIp } from '../../packet/address.ts'
 import type { Problem } from '../../problems/index.ts'
 import type { Dependence } from '../../problems/shares.ts'
+import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { VirtualBridgePort } from '../../simulator/device/device.ts'
 import { readsServerName } from '../../simulator/device/rule.ts'
+import { hasNamesInDatapath } from '../../simulator/port/tracked.ts'
 import type { RemoteSenders } from '../offload/remote-senders.ts'
 import { MarkRenewal } from './marks.ts'
 import { OpenPeers } from './open-peers.ts'
@@ -75,6 +77,11 @@ export class FlowPreparation {
     else this.#flows.during(change)
   }
 
+  /** Prepares the checked connections to addresses that containers have resolved. */
+  expect(addresses: readonly ResolvedAddress[]): void {
+    for (const { port, address } of addresses) this.#preparer?.addChecked(port, address)
+  }
+
   /** Does a little of the work. Returns whether there is more. */
   step(): boolean {
     if (this.#preparer === undefined) this.#dependencies.topology.pluggedBridges.clear()
@@ -134,6 +141,7 @@ function usesOf(topology: VirtualTopology, port: VirtualBridgePort): readonly De
     names: port.resolved !== undefined,
     tls:
       port.tls?.isPassive === false &&
+      !hasNamesInDatapath(port) &&
       chainsOf(port).some(({ rules }) => rules.some(({ checks }) => checks.some(readsServerName))),
     observe: chainsOf(port).some(({ observes }) => observes),
     vips: routers.some(

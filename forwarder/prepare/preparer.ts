@@ -3,9 +3,11 @@
  *
  * The work is divided into tasks: one for each scope (a router with its bridges, or a bridge without a router),
  * one for the external traffic of each local workload, one for each ordered pair in a scope, and one for each address
- * that a workload has used and that it has resolved, or that is near one. tasks.ts runs them.
+ * that a workload has used and that it has resolved, or that is near one. The connections whose server name the
+ * datapath checks have a task from the lookup on. tasks.ts runs them.
  */
-import { addressAt, addressOf6 } from '../../packet/address6.ts'
+import { parseIp, parseIpv6 } from '../../packet/address.ts'
+import { addressAt, addressOf6, wordsOf6 } from '../../packet/address6.ts'
 import { etherTypeIpv4 } from '../../packet/extract.ts'
 import { type FlowKey, word } from '../../packet/flow-key.ts'
 import { etherType, ipDstWord } from '../../packet/key-fields.ts'
@@ -17,6 +19,7 @@ import type {
   VirtualChain,
   VirtualRouter,
 } from '../../simulator/device/device.ts'
+import { hasNamesInDatapath, summaryOf } from '../../simulator/port/tracked.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 import type { Membership } from '../../simulator/table/group-table.ts'
 import { type AnyAddress, balancerTag, linksTag, type Tag } from '../../simulator/table/tag.ts'
@@ -24,7 +27,7 @@ import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { FlowInstaller, NewFlow } from '../flow/installer.ts'
 import { resolvedDestination } from '../flow/resolved-use.ts'
 import { BalancedPackets } from './balanced-packets.ts'
-import { FirstPackets } from './first-packets.ts'
+import { type Address, FirstPackets } from './first-packets.ts'
 import type { OpenPeers } from './open-peers.ts'
 import { Account, ranks, type Task, Tasks } from './tasks.ts'
 
@@ -35,6 +38,8 @@ export const limits = {
   remote: 128,
   /** The share up to which resolved addresses get flows. Their tasks always run, because they remove themselves. */
   resolvedShare: 1 / 4,
+  /** The ports of a list whose checked connections are prepared at a lookup. */
+  checkedPorts: 4,
   /** The number of steps after which waiting packets are served again. A step has a few predictions. */
   slice: 24,
 } as const
@@ -61,6 +66,8 @@ interface DestinationPlan {
   /** Returns the tag of the reason for the task, or undefined if it has ended. */
   readonly tagOf: (port: VirtualBridgePort) => Tag | undefined
   readonly end: () => void
+  /** Adds the packets. By default, those are all that the port and the destination exchange. */
+  readonly collect?: (packets: FirstPackets, port: VirtualBridgePort) => void
   /** With these tags, the task first runs when one of them changes. */
   readonly awaited?: readonly Tag[]
 }
@@ -84,6 +91,8 @@ export class Preparer {
   readonly #balancers = new Map<VirtualRouter, Task>()
   /** The resolved addresses that have a task. */
   readonly #resolved = new WeakSet<Membership>()
+  /** The same for the task of their checked connections. */
+  readonly #checked = new WeakSet<Membership>()
   /** The ports and destinations that have a task because they are near a resolved address. */
   readonly #near = new Set<string>()
   #lacksLimit = false
@@ -142,6 +151,24 @@ export class Preparer {
       if (sharedBounds.some((bound) => bounds.has(bound))) this.#tasks.repeat(task)
   }
 
+  /** Gives the checked connections to a resolved address a task, so that not even the first one needs the agent. */
+  addChecked(id: string, text: string): void {
+    const port = this.#dependencies.topology.ports.get(id)
+    const address = parseIp(text) ?? parseIpv6(text)
+    if (port?.kind !== 'bridge' || address === undefined || checkedPortsOf(port).length === 0)
+      return
+    const find = ({ resolved }: VirtualBridgePort) =>
+      typeof address === 'number' ? resolved?.find(address) : resolved?.find6(...wordsOf6(address))
+    const membership = find(port)
+    if (membership === undefined || this.#checked.has(membership)) return
+    this.#checked.add(membership)
+    this.#addDestination(id, address, {
+      tagOf: (now) => (find(now) === membership ? membership.tag : undefined),
+      end: () => this.#checked.delete(membership),
+      collect: (packets, now) => packets.addRequests(now, address, checkedPortsOf(now)),
+    })
+  }
+
   /**
    * Gives the resolved destination of a flow a task, which first runs when a change removes that flow. An idle
    * connection then has its flows again before its next packet, and neither lookups nor new connections wait.
@@ -153,7 +180,7 @@ export class Preparer {
     if (membership === undefined || this.#resolved.has(membership)) return
     const key = flow.key.slice()
     this.#resolved.add(membership)
-    this.#addDestination(port.id, key, {
+    this.#addDestination(port.id, numberOf(destinationOf(key)), {
       tagOf: (now) => (resolvedDestination(now, key) === membership ? membership.tag : undefined),
       end: () => this.#resolved.delete(membership),
       awaited: [membership.tag, port.tag, ...flow.tags.slice(0, flow.tagCount)],
@@ -178,15 +205,15 @@ export class Preparer {
     const hasTask = this.#near.has(name) || (membership && this.#resolved.has(membership))
     if (hasTask || port.resolved?.isNear(address) !== true) return
     this.#near.add(name)
-    this.#addDestination(port.id, key, {
+    this.#addDestination(port.id, numberOf(address), {
       tagOf: (now) => (now.resolved?.isNear(address) ? now.resolved.blocksTag : undefined),
       end: () => this.#near.delete(name),
     })
   }
 
-  #addDestination(id: string, key: FlowKey, { tagOf, end, awaited }: DestinationPlan): void {
+  #addDestination(id: string, address: Address, destination: DestinationPlan): void {
+    const { tagOf, end, collect, awaited } = destination
     const { topology, flows } = this.#dependencies
-    const address = destinationOf(key)
     const run: Task['run'] = (isCurrent) => {
       const port = topology.ports.get(id)
       const tag = port?.kind === 'bridge' ? tagOf(port) : undefined
@@ -203,7 +230,8 @@ export class Preparer {
         })
       return this.#prepare(task, isCurrent, (packets) => {
         packets.tags.push(tag)
-        packets.addResolved(port, typeof address === 'number' ? address : addressOf6(address))
+        if (collect === undefined) packets.addResolved(port, address)
+        else collect(packets, port)
       })
     }
     const plan = { rank: ranks.resolved, account: this.#ofResolved, ports: [id], run }
@@ -375,6 +403,16 @@ function* atOnce(work: () => readonly Tag[]): Generator<void, readonly Tag[]> {
 
 function destinationOf(key: FlowKey): AnyAddress {
   return etherType(key) === etherTypeIpv4 ? word(key, ipDstWord) : addressAt(key, ipDstWord)
+}
+
+function numberOf(address: AnyAddress): Address {
+  return typeof address === 'number' ? address : addressOf6(address)
+}
+
+/** Returns the ports on which the datapath checks the server names of a container. */
+function checkedPortsOf(port: VirtualBridgePort): readonly number[] {
+  if (port.inbound === undefined || !hasNamesInDatapath(port)) return []
+  return [...summaryOf(port.inbound).checkedPorts].slice(0, limits.checkedPorts)
 }
 
 /** A bridge with several routers belongs to the first. */

@@ -4,67 +4,77 @@
  *   SYN ─▶ opening ── the server acknowledges an allowed hello ──▶ verified: the kernel forwards it
  *             └────── another name, no name or no TLS ───────────▶ denied: both ends get a reset
  *
- * In observe mode, it only records the name, and every packet passes.
+ * In observe mode, it only records the name, and every packet passes. Where the datapath checks names itself, the
+ * packets that it leaves to the agent go to datapath-check.ts.
  */
 import { etherTypeIpv6 } from '../../packet/extract.ts'
 import { type FlowKey, writeField } from '../../packet/flow-key.ts'
 import { etherType } from '../../packet/key-fields.ts'
-import { buildAbort, buildRejection } from '../../packet/reject.ts'
-import { isMultipath, readSegment, type Segment } from '../../packet/segment.ts'
-import { tcpAck, tcpFin, tcpRst, tcpSyn, tcpUrg } from '../../packet/tcp.ts'
-import { runChain } from '../../simulator/chain/chain.ts'
-import type { VirtualBridgePort } from '../../simulator/device/device.ts'
-import type { DropReason } from '../../simulator/explain/reason.ts'
+import { buildRejection } from '../../packet/reject.ts'
+import { readSegment } from '../../packet/segment.ts'
+import { tcpAck, tcpFin, tcpRst } from '../../packet/tcp.ts'
+import { hasNamesInDatapath } from '../../simulator/port/tracked.ts'
 import { idOf, type TlsConnection } from '../../simulator/state/tls-connections.ts'
-import type { Handshake, Progress } from '../../simulator/state/tls-handshake.ts'
+import type { Handshake } from '../../simulator/state/tls-handshake.ts'
 import type { Inspection } from '../../simulator/walk/outcome.ts'
-import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { PacketContext } from '../packet-context.ts'
-import { type NameVerdict, SeenNames } from './seen-names.ts'
-import { limits, TlsTables, type TlsTablesDependencies } from './tables.ts'
-
-/** What is to happen with an inspected packet. */
-export type Decision =
-  | { readonly kind: 'pass' }
-  /** The connection is verified. `clientKey` is the key of its other direction, if a flow may be installed for it. */
-  | { readonly kind: 'verified'; readonly clientKey: FlowKey | undefined }
-  /** `toServer` takes the place of the packet, and `toClient` leaves through the container's port. */
-  | {
-      readonly kind: 'stop'
-      readonly reason: DropReason
-      readonly toClient?: Uint8Array | undefined
-      readonly toServer?: Uint8Array | undefined
-    }
-
-const pass: Decision = { kind: 'pass' }
-const unfit: Decision = { kind: 'stop', reason: 'tls-segment' }
-
-/** An inspected packet. */
-interface Packet {
-  readonly port: VirtualBridgePort
-  readonly context: PacketContext
-  readonly segment: Segment
-}
+import { DatapathCheck } from './datapath-check.ts'
+import {
+  type Decision,
+  isPlainSyn,
+  judgeName,
+  nameOf,
+  type Packet,
+  pass,
+  resetBoth,
+  unfit,
+} from './decision.ts'
+import { Refusals } from './refusals.ts'
+import { SeenNames } from './seen-names.ts'
+import { limits, TlsTables, type TlsTablesDependencies, type VerifiedLine } from './tables.ts'
 
 /** Reads the first packets of connections. */
 export class Inspector {
   readonly tables: TlsTables
   readonly names: SeenNames
-  /** A separate simulation, because the packet's own is still in use. */
-  readonly #sim = new Simulation()
+  readonly refusals: Refusals
+  readonly #check: DatapathCheck | undefined
   /** The sequence numbers of recent silent connections. A client repeats a SYN for longer than observe mode waits. */
   readonly #silent = new Map<string, number | undefined>()
 
   constructor(dependencies: TlsTablesDependencies) {
-    this.names = new SeenNames(dependencies.now)
-    this.tables = new TlsTables(dependencies, (port, connection) =>
+    const { datapath, topology, now } = dependencies
+    const { serverNames } = datapath
+    const names = new SeenNames(now)
+    const refusals = new Refusals(now)
+    const check = serverNames && new DatapathCheck({ serverNames, topology, names, refusals, now })
+    topology.zones.keepsName = check?.keepsName.bind(check)
+    this.names = names
+    this.refusals = refusals
+    this.#check = check
+    this.tables = new TlsTables(dependencies, refusals, (port, connection) =>
       this.#noteSilent(port, connection),
     )
   }
 
+  /** Brings `names` up to date, and returns the ports that have lost some. With `isDue`, it hardly waits for a hello. */
+  tick(isDue = false): readonly string[] {
+    this.refusals.tick()
+    this.tables.tick(isDue)
+    return this.#check?.collect() ?? []
+  }
+
+  /** Adds the connections that the previous agent has verified alone. */
+  restore(lines: readonly VerifiedLine[]): void {
+    this.tables.restore(lines, (port, key, name) => {
+      if (hasNamesInDatapath(port)) this.#check?.restore(port, key, name)
+      return hasNamesInDatapath(port)
+    })
+  }
+
   /** Decides about a packet that its simulation has forwarded. */
   inspect(
-    { port, sender, connection }: Inspection,
+    { port, sender, connection, names }: Inspection,
     context: PacketContext,
     isObserved: boolean,
   ): Decision {
@@ -72,6 +82,7 @@ export class Inspector {
     const isPassive = port.tls?.isPassive === true
     if (segment === undefined) return isPassive ? pass : unfit
     const packet = { port, context, segment }
+    if (names !== undefined) return this.#check?.inspect(packet, names) ?? unfit
     if (isPassive) return this.#observe(packet, connection, isObserved)
     if (connection?.handshake === undefined) return this.#open(packet)
     const { handshake } = connection
@@ -82,14 +93,8 @@ export class Inspector {
   }
 
   #open({ port, context, segment }: Packet): Decision {
-    const { sequence, flags, payload } = segment
-    // After a timeout, a client repeats the SYN without Fast Open and without Multipath TCP.
-    if (
-      payload.length > 0 ||
-      (flags & (tcpSyn | tcpFin | tcpRst | tcpUrg)) !== tcpSyn ||
-      isMultipath(segment)
-    )
-      return unfit
+    const { sequence } = segment
+    if (!isPlainSyn(segment)) return unfit
     const earlier = port.tls?.find(context.key, 'client')
     if (earlier?.phase === 'opening' && earlier.handshake?.initial === sequence) return pass
     // The server may still have a part of the earlier hello, which other bytes must not continue.
@@ -104,20 +109,18 @@ export class Inspector {
     const progress = handshake.readClient(segment)
     if (typeof progress === 'string') return progress === 'pass' ? pass : unfit
     const name = nameOf(progress)
-    const verdict = name === undefined ? undefined : this.#judge(port, connection.key, name)
+    const verdict = name === undefined ? undefined : judgeName(port, connection.key, name)
     if (name !== undefined && verdict?.kind === 'denied') {
       this.names.note(port.id, connection.key, name, verdict)
       this.tables.deny(port, connection)
-      const toServer = buildAbort(context.packet, handshake.next)
-      const toClient = buildRejection(context.packet)
-      return { kind: 'stop', reason: 'server-name', toServer, toClient }
+      return resetBoth(context, handshake)
     }
     if (!this.tables.hold(port, connection, progress)) return { kind: 'stop', reason: 'tls-limit' }
     if (name === undefined || verdict === undefined || progress.hello.kind === 'partial')
       return pass
     connection.name = name
     this.names.note(port.id, connection.key, name, verdict)
-    // An entry without `/tls` allows this connection, so there is no hello to protect.
+    // An unchecked entry allows this connection, so there is no hello to protect.
     if (name === '') this.tables.verify(port, connection)
     return pass
   }
@@ -143,40 +146,16 @@ export class Inspector {
     if (isPartial && isHeld && !isLast) return pass
     const name = typeof progress === 'string' ? undefined : nameOf(progress)
     if (name === undefined) this.#noteSilent(port.id, connection)
-    else this.names.note(port.id, connection.key, name, this.#judge(port, connection.key, name))
+    else this.names.note(port.id, connection.key, name, judgeName(port, connection.key, name))
     this.tables.remove(port, connection)
     return pass
   }
 
   #noteSilent(port: string, { id, key, handshake, isObserved }: TlsConnection): void {
     const [oldest = ''] = this.#silent.set(`${port} ${id}`, handshake?.initial).keys()
-    if (this.#silent.size > limits.connections) this.#silent.delete(oldest)
+    if (this.#silent.size > limits.observed) this.#silent.delete(oldest)
     this.names.note(port, key, undefined, { kind: isObserved ? 'observed' : 'allowed' })
   }
-
-  /** Evaluates the container's list for a connection with a name. */
-  #judge(port: VirtualBridgePort, key: FlowKey, name: string): NameVerdict {
-    const sim = this.#sim
-    const run = (serverName: string | undefined): NameVerdict['kind'] => {
-      if (port.inbound === undefined) return 'allowed'
-      sim.start(key)
-      sim.context.enter(0, port)
-      sim.context.begin(port.zone, key)
-      sim.context.assumed = 'forward'
-      sim.context.serverName = serverName
-      if (runChain(sim, port.inbound) !== 'accept') return 'denied'
-      return sim.isObserved ? 'observed' : 'allowed'
-    }
-    const kind = run(name)
-    if (kind === 'allowed') return { kind }
-    const by = sim.deniedBy?.id ?? ''
-    return { kind, by, isByName: run(undefined) === 'allowed' }
-  }
-}
-
-/** Returns the name to judge: an empty one for a stream that cannot have any, and undefined if it is still to come. */
-function nameOf({ hello }: Progress): string | undefined {
-  return hello.kind === 'invalid' ? '' : hello.name
 }
 
 function dataKeyOf({ key, isInstallable }: TlsConnection): FlowKey | undefined {

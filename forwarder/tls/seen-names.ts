@@ -5,7 +5,7 @@ import { tupleOf } from '../observe/one-way.ts'
 /** The limits of the record for one container. */
 export const limits = {
   /** The records in one report. */
-  records: 512,
+  records: 1_024,
   reportMs: 1_000,
   /** The different denials in one period. The list of flows has room for few. */
   denials: 32,
@@ -47,6 +47,9 @@ export interface NameVerdict {
   readonly isByName?: boolean
 }
 
+/** Some connections, and their times. */
+type Counts = Pick<SeenServerName, 'connections' | 'firstMs' | 'lastMs'>
+
 type Counted<Report> = { -readonly [Key in keyof Report]: Report[Key] }
 
 /** Combines the connections of each report. */
@@ -63,10 +66,15 @@ export class SeenNames {
     this.#now = now
   }
 
-  /** Records one connection. `key` is that of its SYN, and `sent` is undefined for a silent connection. */
-  note(from: string, key: FlowKey, sent: string | undefined, verdict: NameVerdict): void {
+  /** Records connections, by default one. `key` is that of a client's packet, and `sent` is undefined if it is silent. */
+  note(
+    from: string,
+    key: FlowKey,
+    sent: string | undefined,
+    verdict: NameVerdict,
+    counts: Counts = { connections: 1, firstMs: this.#now(), lastMs: this.#now() },
+  ): void {
     const name = sent ?? ''
-    const nowMs = this.#now()
     const { src, dst, dstPort: port } = tupleOf(key)
     const records = this.#records.get(from) ?? new Map<string, Counted<SeenServerName>>()
     this.#records.set(from, records)
@@ -80,13 +88,13 @@ export class SeenNames {
       by: verdict.by,
       isByName: verdict.isByName,
       isExcess: verdict.isByName === true && !this.#mayList(from, own),
+      ...counts,
       connections: 0,
-      firstMs: nowMs,
-      lastMs: nowMs,
     }
     records.set(id, record)
-    record.connections++
-    record.lastMs = nowMs
+    record.connections += counts.connections
+    record.firstMs = Math.min(record.firstMs, counts.firstMs)
+    record.lastMs = Math.max(record.lastMs, counts.lastMs)
   }
 
   /** Returns the records since the last call. Unless `isDue` is set, it does so at most once a second. */

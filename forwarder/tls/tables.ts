@@ -1,5 +1,6 @@
-/** The lives and limits of the connections whose server name is read. */
+/** The lives and limits of the connections whose server name the agent alone reads. */
 import type { Datapath } from '../../datapath/datapath.ts'
+import { handshakeLimits } from '../../packet/client-hello.ts'
 import { keyOf } from '../../packet/connection.ts'
 import { isClosed } from '../../packet/connection-life.ts'
 import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
@@ -13,7 +14,6 @@ import {
   portsWord,
   tpPorts,
 } from '../../packet/key-fields.ts'
-import type { Problem } from '../../problems/index.ts'
 import { isVlanAware } from '../../simulator/bridge/vlan.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { VirtualBridgePort } from '../../simulator/device/device.ts'
@@ -28,14 +28,14 @@ import { Handshake, type Progress } from '../../simulator/state/tls-handshake.ts
 import { numberAt } from '../../simulator/state/tuple.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import type { PacketContext } from '../packet-context.ts'
+import type { Refusals } from './refusals.ts'
 
 /** The limits of one container. */
 export const limits = {
-  connections: 4_096,
+  /** The connections whose hello observe mode waits for. */
+  observed: 4_096,
   /** The bytes of the hellos that no server has acknowledged yet. */
   heldBytes: 1 << 20,
-  /** The time for which an unverified connection is remembered after its last bytes, whatever the client sends. */
-  lingerMs: 10_000,
   /** The time for which observe mode waits for a hello, and that time if a command asks for the record. */
   observedMs: 10_000,
   observedDueMs: 2_000,
@@ -49,8 +49,6 @@ export const limits = {
   sweptInTime: 64,
   /** The new connections in observe mode after which the flows of the earlier ones are removed. */
   observedFlows: 256,
-  /** The time for which a reached limit is reported. */
-  reportMs: 60_000,
 } as const
 
 /** A change of the verified connections. Without a name, the connection has ended. */
@@ -62,6 +60,8 @@ export interface TlsTablesDependencies {
   readonly topology: VirtualTopology
   readonly now: () => number
   readonly invalidate: (tags: readonly Tag[]) => void
+  /** The connections of one container. */
+  readonly portLimit: number
 }
 
 /** The tables of all ports. */
@@ -70,16 +70,17 @@ export class TlsTables {
   readonly #onSilent: (port: string, connection: TlsConnection) => void
   /** The tables that may have connections, by port. */
   readonly #tables = new Map<string, TlsConnections>()
-  /** The ports that have reached a limit recently. */
-  readonly #refused = new Map<string, { count: number; lastMs: number }>()
+  readonly #refusals: Refusals
   #changes: VerifiedLine[] = []
 
   /** `onSilent` receives each connection that is removed before its name is known. */
   constructor(
     dependencies: TlsTablesDependencies,
+    refusals: Refusals,
     onSilent: (port: string, connection: TlsConnection) => void,
   ) {
     this.#dependencies = dependencies
+    this.#refusals = refusals
     this.#onSilent = onSilent
   }
 
@@ -89,16 +90,16 @@ export class TlsTables {
     { key, installable }: PacketContext,
     sequence: number,
   ): TlsConnection | undefined {
-    const { now, invalidate } = this.#dependencies
+    const { now, invalidate, portLimit } = this.#dependencies
     const table = port.tls
     if (table === undefined) return undefined
     const earlier = table.find(key, 'client')
     if (earlier !== undefined) this.#expire(port, earlier)
     if (!table.isPassive && table.size >= limits.sweepFrom)
-      this.#sweep(port, table.size < limits.connections ? limits.sweptEarly : limits.sweptAtLimit)
-    const oldest = table.isPassive && table.size >= limits.connections && table.rotate()
+      this.#sweep(port, table.size < portLimit ? limits.sweptEarly : limits.sweptAtLimit)
+    const oldest = table.isPassive && table.size >= limits.observed && table.rotate()
     if (oldest) this.#expire(port, oldest)
-    if (table.size >= limits.connections) return void this.#refuse(port)
+    if (!table.isPassive && table.size >= portLimit) return void this.#refuse(port)
     const connection = table.create(key.slice(), new Handshake(sequence), now())
     connection.isInstallable = installable
     invalidate(table.add(connection))
@@ -137,7 +138,9 @@ export class TlsTables {
 
   /** Returns whether a server may still be waiting for the rest of a connection's hello. */
   isLingering({ handshake, lastMs }: TlsConnection): boolean {
-    return (handshake?.size ?? 0) > 0 && this.#dependencies.now() - lastMs < limits.lingerMs
+    return (
+      (handshake?.size ?? 0) > 0 && this.#dependencies.now() - lastMs < handshakeLimits.lingerMs
+    )
   }
 
   remove(port: VirtualBridgePort, connection: TlsConnection): void {
@@ -151,8 +154,6 @@ export class TlsTables {
   /** Removes some of the connections that have ended. With `isDue`, observe mode hardly waits for a hello. */
   tick(isDue = false): void {
     const nowMs = this.#dependencies.now()
-    for (const [port, { lastMs }] of this.#refused)
-      if (nowMs - lastMs >= limits.reportMs) this.#refused.delete(port)
     const earliestMs = nowMs - (isDue ? limits.observedDueMs : limits.observedMs)
     for (const [id, table] of this.#tables) {
       const port = this.#portOf(id)
@@ -185,30 +186,26 @@ export class TlsTables {
     )
   }
 
-  /** Adds the connections that the previous agent has verified. */
-  restore(lines: readonly VerifiedLine[]): void {
-    for (const [portId, id, name] of lines) {
-      const table = this.#portOf(portId)?.tls
+  /** Adds the connections that the previous agent has verified. `handOver` returns whether the datapath takes one. */
+  restore(
+    lines: readonly VerifiedLine[],
+    handOver: (port: VirtualBridgePort, key: FlowKey, name: string) => boolean = () => false,
+  ): void {
+    const latest = new Map(lines.map((line) => [`${line[0]} ${line[1]}`, line]))
+    for (const [portId, id, name] of latest.values()) {
+      const port = this.#portOf(portId)
       const key = keyOfId(id)
-      if (table === undefined || table.isPassive || key === undefined) continue
-      const connection = table.create(key, undefined, 0)
-      table.remove(connection)
-      if (name === undefined) continue
+      if (port?.tls?.isPassive !== false || key === undefined || name === undefined) continue
+      if (handOver(port, key, name)) {
+        this.#changes.push([portId, id])
+        continue
+      }
+      const connection = port.tls.create(key, undefined, 0)
+      port.tls.remove(connection)
       Object.assign(connection, { phase: 'verified', name })
-      this.#dependencies.invalidate(table.add(connection))
-      this.#tables.set(portId, table)
+      this.#dependencies.invalidate(port.tls.add(connection))
+      this.#tables.set(portId, port.tls)
     }
-  }
-
-  problems(): readonly Problem[] {
-    const { connections, heldBytes } = limits
-    return [...this.#refused].map(([port, { count }]) => ({
-      code: 'tls-limit',
-      port,
-      count,
-      connections,
-      heldKib: heldBytes / 1024,
-    }))
   }
 
   #portOf(id: string): VirtualBridgePort | undefined {
@@ -217,8 +214,7 @@ export class TlsTables {
   }
 
   #refuse({ id }: VirtualBridgePort): false {
-    const count = (this.#refused.get(id)?.count ?? 0) + 1
-    this.#refused.set(id, { count, lastMs: this.#dependencies.now() })
+    this.#refusals.note(id)
     return false
   }
 

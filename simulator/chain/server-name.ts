@@ -1,7 +1,10 @@
 /**
- * The TLS server name in a simulation. The name is not in a flow key, so the packets of a new connection get no flow,
- * and the forwarder reads them (forwarder/tls/inspector.ts). A verified connection has one flow in each direction.
- * Those never match a SYN, so another connection with the same ports is checked again.
+ * The TLS server name in a simulation. The name is not in a flow key. If the datapath checks it, the flow gets the
+ * allowed names (port/tracked.ts).
+ *
+ * Otherwise the packets of a new connection get no flow, and the forwarder reads them (forwarder/tls/inspector.ts). A
+ * verified connection then has one flow in each direction. Those never match a SYN, so another connection with the same
+ * ports is checked again.
  */
 
 import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
@@ -22,6 +25,14 @@ export function matchesServerName(sim: Simulation, pattern: string): boolean {
   if (context.serverName !== undefined) return matchesName(pattern, context.serverName)
   const port = context.frame.inPort
   if (port?.kind !== 'bridge' || !isWholeSegment(sim)) return false
+  if (context.allowedNames === 'any') {
+    context.matchedName = true
+    return true
+  }
+  if (context.allowedNames !== undefined) {
+    context.allowedNames.push(pattern)
+    return false
+  }
   const table = port.tls
   // A trace also evaluates the lists of other hosts' containers.
   if (table === undefined) return mayOpen(sim)

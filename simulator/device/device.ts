@@ -367,6 +367,8 @@ export interface ChainSummary {
   readonly isPlain: boolean
   /** Whether a rule matches the TLS server name. */
   readonly readsServerName: boolean
+  /** The first port of each range on which it does. */
+  readonly checkedPorts: ReadonlySet<number>
   /** A hash of the rules that is equal in all agents. */
   readonly mark: number
   readonly chains: readonly VirtualChain[]

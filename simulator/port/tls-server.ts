@@ -6,7 +6,7 @@ import { addressBits, inspect, isWholeSegment, seeConnection } from '../chain/se
 import type { VirtualBridgePort } from '../device/device.ts'
 import type { TlsConnections } from '../state/tls-connections.ts'
 import { Simulation } from '../walk/simulation.ts'
-import { acceptsRequest, summaryOf } from './tracked.ts'
+import { acceptsRequest, hasNamesInDatapath, summaryOf } from './tracked.ts'
 
 /** A separate simulation, because the packet's own is still in use. */
 const request = new Simulation()
@@ -19,6 +19,7 @@ export function followServer(
 ): void {
   const { context, work } = sim
   if (table.isPassive || context.generated || port.inbound === undefined) return
+  if (hasNamesInDatapath(port)) return
   const { chains, readsServerName } = summaryOf(port.inbound)
   for (const { tag } of chains) sim.tag(tag)
   if (!readsServerName || !isWholeSegment(sim) || !context.isResolvedSource(sim, port)) return
@@ -37,7 +38,7 @@ export function followServer(
 }
 
 /**
- * Returns whether an entry without `/tls` allows the packet's server. No connection to it is then read, not even one
+ * Returns whether an unchecked entry allows the packet's server. No connection to it is then read, not even one
  * that is older than that entry's address. A list matches only the server's address and port, which are in the mask.
  */
 function allowsAnyName(sim: Simulation, port: VirtualBridgePort): boolean {

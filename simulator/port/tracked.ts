@@ -15,7 +15,12 @@ import { etherType, flagsWord, ipProto, portsWord, tpSrc } from '../../packet/ke
 import { tcpAck } from '../../packet/tcp.ts'
 import { isVlanAware } from '../bridge/vlan.ts'
 import { type ChainVerdict, runChain } from '../chain/chain.ts'
-import type { ChainSummary, VirtualChain, VirtualPort } from '../device/device.ts'
+import type {
+  ChainSummary,
+  VirtualBridgePort,
+  VirtualChain,
+  VirtualPort,
+} from '../device/device.ts'
 import { readsServerName } from '../device/rule.ts'
 import { echo4, echo6 } from '../state/tuple.ts'
 import { hashText } from '../table/text-hash.ts'
@@ -32,6 +37,11 @@ export function isTracked(port: VirtualPort): boolean {
   return [port.inbound, port.outbound].every((chain) => chain === undefined || isPlain(chain))
 }
 
+/** Returns whether the datapath checks the TLS server names of a port's connections. */
+export function hasNamesInDatapath(port: VirtualBridgePort): boolean {
+  return port.zone.zones.keepsName !== undefined && port.tls?.isPassive === false && isTracked(port)
+}
+
 function isPlain(chain: VirtualChain): boolean {
   return summaryOf(chain).isPlain
 }
@@ -45,11 +55,16 @@ export function summaryOf(chain: VirtualChain): ChainSummary {
     revision: count,
     isPlain: reach(chain, reached),
     readsServerName: false,
+    checkedPorts: new Set<number>(),
     mark: 0,
     chains: [...reached],
   }
   for (const { rules, observes } of reached) {
-    summary.readsServerName ||= rules.some(({ checks }) => checks.some(readsServerName))
+    for (const { checks } of rules.filter(({ checks }) => checks.some(readsServerName))) {
+      summary.readsServerName = true
+      for (const { first } of checks.find(({ kind }) => kind === 'dstPorts')?.ranges ?? [])
+        summary.checkedPorts.add(first)
+    }
     if (observes) summary.mark = hashText('observes', summary.mark)
     for (const { digest } of rules) summary.mark = hashText(`${digest}`, summary.mark)
   }
@@ -81,8 +96,11 @@ export function judgeTracked(
   const requestAt = sim.steps?.length ?? 0
   const deniedBefore = sim.check && sim.deniedBy
   const observedBefore = sim.observedBy
-  const forward = judge(sim, chain, 'forward')
-  if (!context.matchedDirection || !mayConnect(sim)) return forward
+  const forward = judgeRequest(sim, port, chain)
+  const names =
+    chain === port.inbound && sim.inspection?.port === port ? sim.inspection.names : undefined
+  // Only `track` checks the name.
+  if (!context.matchedDirection || !mayConnect(sim)) return names === undefined ? forward : 'reject'
   const isAllowed = forward === 'accept'
   const replyAt = sim.steps?.length ?? 0
   const replyVerdict = judge(sim, chain, 'return')
@@ -104,10 +122,12 @@ export function judgeTracked(
       seeOpening(sim)
       if (sim.isTrackedReply?.(zone, mark, sim.work) === true) sim.observedBy = observedBefore
     }
+    if (names !== undefined) sim.deniedBy = deniedBefore
     const owner = senderOf(sim, port)
     const track = { kind: 'track', zone, mark: (mark ^ openedBy.mask) >>> 0 } as const
     if (port.zone.zones.separatesOpening) seeOpening(sim)
-    sim.connect(owner === undefined ? track : { ...track, owner })
+    const owned = owner === undefined ? track : { ...track, owner }
+    sim.connect(names === undefined ? owned : { ...owned, names })
     return 'accept'
   }
   if (!isAllowed && replyVerdict !== 'accept') return forward
@@ -138,10 +158,12 @@ export function allowsRequest(
   hasLeft: boolean,
 ): boolean {
   const request = requestOf(replyKey)
-  return request !== undefined && acceptsRequest(sim, port, request, hasLeft)
+  if (request === undefined || !acceptsRequest(sim, port, request, hasLeft)) return false
+  const names = sim.inspection?.names
+  return names === undefined || port.zone.zones.keepsName?.(port.zone, request, names) === true
 }
 
-/** Like `allowsRequest`, with the key of the request. */
+/** Like `allowsRequest`, with the key of the request, and without the server name that the datapath has seen. */
 export function acceptsRequest(
   sim: Simulation,
   port: VirtualPort,
@@ -155,7 +177,7 @@ export function acceptsRequest(
   context.enter(0, hasLeft ? undefined : port)
   context.frame.outPort = hasLeft ? port : undefined
   context.begin(port.zone, request)
-  return judge(sim, chain, 'forward') === 'accept' && !context.isHidden
+  return judgeRequest(sim, port, chain) === 'accept' && !context.isHidden
 }
 
 /** Returns the key of the request for a reply. Returns undefined for an ICMP error, whose quote is not in the key. */
@@ -166,6 +188,34 @@ function requestOf(replyKey: FlowKey): FlowKey | undefined {
   const { request, reply } = isIpv6 ? echo6 : echo4
   question[portsWord] = request
   return tpSrc(replyKey) === reply ? question : undefined
+}
+
+/**
+ * Evaluates a chain for a request. If the datapath checks server names and a rule asks for one, a second evaluation
+ * collects all that the chain would accept. It leaves the rule that denies the others in `deniedBy`.
+ */
+function judgeRequest(sim: Simulation, port: VirtualPort, chain: VirtualChain): ChainVerdict {
+  const { context, steps } = sim
+  if (port.kind !== 'bridge' || chain !== port.inbound || !hasNamesInDatapath(port))
+    return judge(sim, chain, 'forward')
+  context.allowedNames = 'any'
+  context.matchedName = false
+  const verdict = judge(sim, chain, 'forward')
+  if (context.matchedName && verdict === 'accept') {
+    const names: string[] = []
+    context.allowedNames = names
+    sim.steps = undefined
+    if (judge(sim, chain, 'forward') !== 'accept')
+      sim.inspection = {
+        port,
+        sender: 'client',
+        connection: undefined,
+        names: [...new Set(names)].sort(),
+      }
+    sim.steps = steps
+  }
+  context.allowedNames = undefined
+  return verdict
 }
 
 function judge(

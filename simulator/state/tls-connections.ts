@@ -1,7 +1,7 @@
 /** The connections of one container whose TLS server name the agent reads. A simulation only looks them up. */
 
-import { etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
-import { createKey, type FlowKey, word } from '../../packet/flow-key.ts'
+import { etherTypeIpv4, etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
+import { createKey, type FlowKey, word, writeField } from '../../packet/flow-key.ts'
 import {
   etherType,
   etherTypeWord,
@@ -30,7 +30,7 @@ export interface TlsConnection {
   readonly serverTag: Tag
   /** While a connection is `opening`, the agent sees all its packets. */
   phase: 'opening' | 'verified' | 'denied'
-  /** Known after the hello. It is empty if an entry without `/tls` has allowed a connection that has none. */
+  /** Known after the hello. It is empty if an unchecked entry has allowed a connection that has none. */
   name: string | undefined
   /** Undefined once the connection is verified. */
   handshake: Handshake | undefined
@@ -146,6 +146,7 @@ export function keyOfId(id: string): FlowKey | undefined {
   if ((size !== 1 && size !== 4) || words.some((word) => word !== word >>> 0)) return undefined
   const key = createKey()
   key[etherTypeWord] = size === 1 ? etherTypeIpv4 : etherTypeIpv6
+  writeField(key, 'ipProto', protoTcp)
   key.set(words.slice(0, size), ipSrcWord)
   key.set(words.slice(size, -1), ipDstWord)
   key.set(words.slice(-1), portsWord)

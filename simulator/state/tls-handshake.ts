@@ -6,22 +6,28 @@
  * A part of a hello passes as soon as it has been parsed, because a client may wait for its acknowledgment before it
  * sends the rest. No server can act on that part, and the segment with a denied name never passes.
  */
-import { type ClientHello, helloSizeMax, readClientHello } from '../../packet/client-hello.ts'
+import {
+  type ClientHello,
+  helloSizeMax,
+  handshakeLimits as limits,
+  readClientHello,
+} from '../../packet/client-hello.ts'
 import type { Segment } from '../../packet/segment.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn, tcpUrg } from '../../packet/tcp.ts'
 
-/** The limits of an opening. */
-export const limits = {
-  /** The number of segments into which a hello may be split. Each one is parsed with all earlier ones. */
-  segments: 64,
-  /** The distance from the start of a stream beyond which a segment cannot belong to it. */
-  window: 1 << 24,
-} as const
-
-/** New bytes of the stream, which `accept` makes part of it. */
+/** The stream with new bytes, up to the end of the hello. */
 export interface Progress {
   readonly stream: Uint8Array
   readonly hello: ClientHello
+}
+
+/** The state of an opening that a datapath has followed. */
+export interface HandshakeState {
+  readonly initial: number
+  readonly server: { readonly start: number; readonly sent: number } | undefined
+  readonly stream: Uint8Array
+  readonly segments: number
+  readonly isComplete: boolean
 }
 
 const nothing = new Uint8Array(0)
@@ -40,6 +46,16 @@ export class Handshake {
 
   constructor(initial: number) {
     this.initial = initial
+  }
+
+  static from({ initial, server, stream, segments, isComplete }: HandshakeState): Handshake {
+    const handshake = new Handshake(initial)
+    handshake.#stream = stream
+    handshake.#isComplete = isComplete
+    handshake.#segments = segments
+    handshake.#serverStart = server?.start
+    handshake.#serverEnd = server?.sent ?? 0
+    return handshake
   }
 
   /** The number of bytes that are kept. */
@@ -77,15 +93,15 @@ export class Handshake {
     stream.set(this.#stream)
     stream.set(added, size)
     const hello = this.#segments < limits.segments ? readClientHello(stream) : tooFragmented
-    return { stream, hello }
+    const isLonger = hello.kind === 'complete' && hello.size < stream.length
+    return { stream: isLonger ? stream.slice(0, hello.size) : stream, hello }
   }
 
   /** Records that the segment of a `Progress` passes. */
   accept({ stream, hello }: Progress): void {
     this.#segments++
     this.#isComplete = hello.kind === 'complete'
-    this.#stream =
-      hello.kind === 'complete' && hello.size < stream.length ? stream.slice(0, hello.size) : stream
+    this.#stream = stream
   }
 
   /** Follows a segment of the server. Returns whether it proves that the server has received the whole hello. */

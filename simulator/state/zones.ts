@@ -78,6 +78,11 @@ export class Zones {
   /** Whether a fragment that splits its transport header matches no flow of the datapath. */
   checksFragments = false
   readonly waypoints = new Waypoints()
+  /**
+   * Set if the datapath checks the TLS server names of tracked ports. Returns whether the connection of a client's
+   * packet can continue with some names.
+   */
+  keepsName: ((zone: Zone, key: FlowKey, names: readonly string[]) => boolean) | undefined
   /** Returns the id of the member that the datapath would choose for a packet. Traces use it. */
   memberFor: ((pool: PoolChoice, key: FlowKey) => string | undefined) | undefined
 

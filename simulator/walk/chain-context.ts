@@ -79,6 +79,13 @@ export class ChainContext {
   tracedMember: string | undefined
   /** Set by the caller to evaluate a chain for a connection with this TLS server name. */
   serverName: string | undefined
+  /**
+   * Set while a chain is evaluated for a datapath that checks server names. With `any`, each name matches. A list
+   * receives the names, of which none matches.
+   */
+  allowedNames: 'any' | string[] | undefined
+  /** Whether a name has matched because of that `any`. */
+  matchedName = false
   /** Whether a device generated the packet. */
   generated = false
   /** Whether the result depends on data outside the flow key. No flow is installed in that case. */

@@ -44,4 +44,6 @@ export interface Inspection {
   readonly sender: TlsSide
   /** Undefined for a SYN, and for another segment without ACK that belongs to no connection. */
   readonly connection: TlsConnection | undefined
+  /** The allowed names, if the datapath has the connection's state. It then reads the packets of the flow itself. */
+  readonly names?: readonly string[]
 }

@@ -2,7 +2,6 @@
 
 import test from 'ava'
 import { putNames } from '../../driver/model/policy/peers.ts'
-import { putPolicy } from '../../driver/model/policy/policy.ts'
 import { limits as floodLimits } from '../../forwarder/rejection-floods.ts'
 import { limits } from '../../forwarder/tls/tables.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
@@ -11,96 +10,30 @@ import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
 import { hello } from '../isolation/client-hello.ts'
 import * as build from '../isolation/frames.ts'
+import {
+  both,
+  first,
+  isReset,
+  openSite,
+  second,
+  seen,
+  setList,
+  testServerNames,
+} from '../isolation/server-names.ts'
 import { Site } from '../isolation/site.ts'
 import { gateway, hostile, routed, web } from '../isolation/suite.ts'
 import { serverAt, TlsLink } from '../isolation/tls-link.ts'
 
 // The memory datapath takes minutes for the real limits.
-Object.assign(limits, { connections: 64, sweepFrom: 8, sweptAtLimit: 8, heldBytes: 20_000 })
+Object.assign(limits, { sweepFrom: 8, sweptAtLimit: 8, heldBytes: 20_000 })
 
-const [first, second] = [hello('a.example'), hello('b.example')]
-const both = { egress: ['a.example:443/tls', 'b.example:443/tls'] }
+const portConnectionLimit = 64
 
-async function open(policy: Policy, options = {}) {
-  const datapath = new MemoryDatapath({ guard: true, ...options })
-  const site = await Site.open((plan) => {
-    plan.network(1)
-    plan.uplink()
-    plan.container(hostile, { policy })
-    plan.container(web)
-  }, memoryWorld(datapath))
-  for (const name of ['a.example', 'b.example', '*.example'])
-    site.setResolved(hostile, name, Object.values(serverAt))
-  return site
+function open(policy: Policy, options = {}, settings = {}) {
+  return openSite(memoryWorld(new MemoryDatapath({ guard: true, ...options })), policy, settings)
 }
 
-function setList(site: Site, egress: string[]): Promise<void> {
-  return site.change(({ draft }) => {
-    const [before, port] = [draft.get('endpoint', hostile.id), draft.get('port', hostile.id)]
-    if (before === undefined || port === undefined) return
-    const endpoint = { ...before, policy: { ...before.policy, egress } }
-    draft.put('endpoint', endpoint)
-    draft.put('port', { ...port, ...putPolicy(draft, endpoint, () => []) })
-  })
-}
-
-const isReset = ({ flags }: { flags: number }) => (flags & tcpRst) !== 0
-const seen = (site: Site) =>
-  site.forwarder.tls.names
-    .take(true)
-    .map(({ verdict, name, isSilent }) => `${verdict} ${isSilent ? '?' : name}`)
-
-for (const family of ['ip', 'ip6'] as const)
-  for (const ingress of [undefined, []]) {
-    const variant = `${family}, ${ingress ? 'with' : 'without'} an ingress list`
-
-    test(`a verified connection needs no agent, but its ports do not serve another (${variant})`, async (t) => {
-      const link = new TlsLink(await open({ egress: ['*.example:443/tls'], ingress }), family)
-      t.true(link.open(first))
-      link.hasAgent = false
-      t.true(link.write(first.length, [1, 2, 3]))
-      t.true(link.acknowledge(first.length + 3))
-      t.false(link.fromClient({ flags: tcpSyn, sequence: 100 }))
-      link.hasAgent = true
-      link.fromClient({ flags: tcpRst, sequence: 104 + first.length })
-      t.true(link.connect())
-      t.false(link.write(0, hello('other.test')))
-    })
-
-    test(`a removed entry ends only the connections with its name (${variant})`, async (t) => {
-      const site = await open({ ...both, ingress })
-      const [kept, ended] = [new TlsLink(site, family, 1_001), new TlsLink(site, family, 1_002)]
-      t.true(kept.open(first) && ended.open(second))
-      await setList(site, ['a.example:443/tls'])
-      t.true(kept.acknowledge(first.length) && kept.write(first.length, [1]))
-      t.false(ended.write(second.length, [1]))
-      t.true(ended.atClient.some(isReset))
-    })
-  }
-
-test('a denied name resets both ends, and is recorded', async (t) => {
-  const site = await open({ egress: ['a.example:443/tls'] })
-  for (const [at, bytes] of [second, [...Buffer.from('SSH-2.0')]].entries()) {
-    const link = new TlsLink(site, 'ip', 1_000 + at)
-    t.false(link.open(bytes))
-    t.like(link.atServer.at(-1), { flags: tcpRst, sequence: 101, data: [] })
-    t.like(link.atClient.at(-1), { flags: tcpRst, sequence: 901 })
-  }
-  t.deepEqual(seen(site), ['denied b.example', 'denied '])
-  t.deepEqual(site.forwarder.takeDenials(), [], 'a connection has one record')
-})
-
-test('a listed name does not pass to the address of another listed name', async (t) => {
-  const site = await open(both)
-  site.setResolved(hostile, 'b.example', [serverAt.ip], false)
-  t.false(new TlsLink(site).open(second))
-})
-
-test('a connection that an entry without /tls allows is not read', async (t) => {
-  const site = await open({ egress: ['a.example:443/tls', 'b.example:443'] })
-  t.true(new TlsLink(site).open([...Buffer.from('SSH-2.0')]))
-  t.deepEqual(seen(site), [])
-})
+testServerNames(test, () => memoryWorld(new MemoryDatapath({ guard: true })))
 
 for (const family of ['ip', 'ip6'] as const)
   test(`an entry without /tls needs no agent beside connections that were read (${family})`, async (t) => {
@@ -167,39 +100,11 @@ test('observe mode counts a connection once, however long its client repeats the
   t.like(names.take(true), [{ connections: 2 }])
 })
 
-test('each part of a hello passes at once, because the client may wait for its acknowledgment', async (t) => {
-  const link = new TlsLink(await open(both))
-  t.true(link.connect())
-  for (let at = 0; at < first.length; at += 10)
-    t.true(
-      link.write(at, first.slice(at, at + 10)) && link.acknowledge(Math.min(at + 10, first.length)),
-    )
-  link.hasAgent = false
-  t.true(link.write(first.length, [1]))
-})
-
-test('a SYN for Multipath TCP is dropped', async (t) => {
-  const link = new TlsLink(await open(both))
-  t.false(
-    link.fromClient({ flags: tcpSyn, sequence: 100, tcpOptions: [2, 4, 5, 180, 30, 4, 1, 1] }),
-  )
-  t.true(link.fromClient({ flags: tcpSyn, sequence: 100, tcpOptions: [2, 4, 30, 30] }))
-})
-
-test('a late SYN-ACK does not let other bytes continue the start of a hello', async (t) => {
-  const link = new TlsLink(await open({ egress: ['a.example:443/tls'] }))
-  const cut = Buffer.from(first).indexOf('a.example') + 1
-  t.true(link.connect() && link.write(0, second.slice(0, cut)))
-  link.fromClient({ flags: tcpSyn, sequence: 7 })
-  link.connect()
-  t.false(link.write(0, first))
-})
-
 for (const track of [true, false])
   test(`closed connections make room, and the limit of open ones is reported (tracker: ${track})`, async (t) => {
-    const site = await open(both, { track, guard: false })
+    const site = await open(both, { track, guard: false }, { portConnectionLimit })
     const links = Array.from(
-      { length: limits.connections + 1 },
+      { length: portConnectionLimit + 1 },
       (_, at) => new TlsLink(site, 'ip', 1_000 + at),
     )
     t.deepEqual(
@@ -213,12 +118,12 @@ for (const track of [true, false])
       link.fromClient({ flags, sequence: end, acknowledgment: 901 })
       link.fromServer({ flags, sequence: 901, acknowledgment: end + 1 })
     }
-    for (let port = 20_000; port < 20_000 + limits.connections - 1; port++) {
+    for (let port = 20_000; port < 20_000 + portConnectionLimit - 1; port++) {
       const link = new TlsLink(site, 'ip', port)
       if (!link.open(first)) t.fail(`no room for port ${port}`)
       link.fromClient({ flags: tcpRst, sequence: 101 + first.length })
     }
-    t.true(site.forwarder.tls.tables.verified().length < limits.connections)
+    t.true(site.forwarder.tls.tables.verified().length < portConnectionLimit)
     t.true(links[0]?.write(first.length, [1]))
   })
 
@@ -242,7 +147,7 @@ test('the next agent knows the verified connections, and no others', async (t) =
     new TlsLink(before, family, 1_000 + at).open(first)
   new TlsLink(before, 'ip', 1_002).fromClient({ flags: tcpSyn, sequence: 5 })
   const after = await open(both)
-  after.forwarder.tls.tables.restore(before.forwarder.tls.tables.takeChanges())
+  after.forwarder.tls.restore(before.forwarder.tls.tables.takeChanges())
   const passes = (['ip', 'ip6', 'ip'] as const).map((family, at) =>
     new TlsLink(after, family, 1_000 + at).write(500, [1]),
   )

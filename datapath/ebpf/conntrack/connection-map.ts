@@ -24,6 +24,7 @@ import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from '../.
 import type { BpfMap } from '../bpf.ts'
 import { connection, connectionKey, createdShift, datagram, numbers } from '../layout.ts'
 import type { Maps } from '../maps.ts'
+import type { Locks } from '../server-name/locks.ts'
 import { expiryOf, nanosecondsPerMillisecond, Sweep, zoneOfEntry } from './sweep.ts'
 import { ZoneLimits } from './zone-limits.ts'
 
@@ -35,15 +36,17 @@ export class ConnectionMap implements Connections {
   readonly #datagrams: BpfMap
   readonly #limits: ZoneLimits
   readonly #sweep: Sweep
+  readonly #locks: Locks
   readonly #now: () => number
 
   /** `now` is the monotonic clock in milliseconds. */
-  constructor(maps: Maps, now: () => number) {
+  constructor(maps: Maps, locks: Locks, now: () => number) {
     const { byName, table } = maps
     this.#connections = byName.connections
     this.#datagrams = byName.datagrams
     this.#limits = new ZoneLimits(maps, now)
     this.#sweep = new Sweep(byName.connections, this.#limits, table, now)
+    this.#locks = locks
     this.#now = now
   }
 
@@ -89,9 +92,13 @@ export class ConnectionMap implements Connections {
 
   setMark(frame: Uint8Array, zone: number, mark: number): void {
     const packet = connectionOf(frame, keyOfFrame(frame))
-    if (packet === undefined || !this.#lookUp(zone, packet.key)) return
-    this.#connections.valueView.setUint32(connection.mark, mark, true)
-    this.#connections.update()
+    if (packet === undefined) return
+    // The update replaces the whole value, and must not give a verified server name to the next connection.
+    this.#locks.during(Uint32Array.of(zone, ...packet.key), () => {
+      if (!this.#lookUp(zone, packet.key)) return
+      this.#connections.valueView.setUint32(connection.mark, mark, true)
+      this.#connections.update()
+    })
   }
 
   find(frame: Uint8Array, zone: number): TrackedConnection | undefined {
@@ -139,6 +146,7 @@ export class ConnectionMap implements Connections {
     const write = (under: Uint32Array, written: number, other?: Uint32Array): void => {
       this.#writeKey(other !== undefined && (written & isOrigin) !== 0 ? zone ^ mark : zone, under)
       const expiresAt = BigInt(Math.round((this.#now() + leftMs) * nanosecondsPerMillisecond))
+      this.#connections.valueBytes.fill(0, 0, connection.size)
       view.setBigUint64(connection.expiresAt, expiresAt, true)
       view.setUint32(connection.mark, mark, true)
       view.setUint32(connection.flags, written, true)

@@ -48,6 +48,8 @@ export const packetFlags = {
   /** The new connection goes into the ring `provisional`, or into the ring `brief`. */
   isForeign: 128,
   isBrief: 256,
+  /** The connection's TLS server name is among those of the action. */
+  isVerified: 512,
 } as const
 
 /** Field offsets from `headers`. */

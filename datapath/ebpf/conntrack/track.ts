@@ -8,6 +8,8 @@ import { connectionFlags } from '../../../packet/connection-life.ts'
 import { type Assembler, fp, r0, r1, r2, r3, r4, r5, u8, u32, u64 } from '../assembler.ts'
 import { helper } from '../kernel.ts'
 import { connection, connectionKey, numbers, slot, slotPayload } from '../layout.ts'
+import { emitFollowClient, emitFollowServer } from '../server-name/follow.ts'
+import { checked, phases, setAt } from '../server-name/layout.ts'
 import { emitAdmit } from './admission.ts'
 import {
   conn,
@@ -34,8 +36,11 @@ import {
 import { emitClose, emitEnqueueNew } from './rings.ts'
 import { emitTuple } from './tuple.ts'
 
-/** The return values of the emitted function. `other` means that the packet is not a reply. */
-export const trackResult = { pass: 0, other: 1, stale: 2, drop: 3 } as const
+/**
+ * The return values of the emitted function. `other` means that the packet is not a reply, and `unverified` that it
+ * must pass `checkName` (server-name/program.ts).
+ */
+export const trackResult = { pass: 0, other: 1, stale: 2, drop: 3, unverified: 4 } as const
 
 const zoneAt = slotPayload
 const markAt = slotPayload + 4
@@ -63,6 +68,13 @@ export function emitTrack(a: Assembler): void {
   emitNew(a)
   emitFragments(a)
   a.label('.pass')
+  a.load(u32, r1, ctAction, setAt)
+  a.when(r1, 'eq', 0, '.passes')
+  loadPacketFlags(a, r1, packetFlags.isVerified)
+  a.when(r1, 'ne', 0, '.passes')
+  a.mov(r0, trackResult.unverified)
+  a.exit()
+  a.label('.passes')
   a.mov(r0, trackResult.pass)
   a.exit()
   a.label('.drop')
@@ -70,7 +82,9 @@ export function emitTrack(a: Assembler): void {
   a.exit()
   // The packet is not a reply. `checkReply` returns `other`, and `track` returns `pass`.
   a.label('.other')
-  loadPacketFlags(a, r0, packetFlags.mustBeReply)
+  loadPacketFlags(a, r1, packetFlags.mustBeReply)
+  a.when(r1, 'eq', 0, '.pass')
+  a.mov(r0, trackResult.other)
   a.exit()
 }
 
@@ -79,7 +93,7 @@ export function emitTrack(a: Assembler): void {
  *
  *   if (source <= destination) { flags |= isLow; key = tuple } else key = reversed tuple
  */
-function emitKey(a: Assembler): void {
+export function emitKey(a: Assembler): void {
   const kind = connectionKey.kind
   const ports = connectionKey.ports
   const addresses = connectionKey.addresses
@@ -130,6 +144,7 @@ function emitKey(a: Assembler): void {
  *     if (conn.mark != action.mark) return stale
  *   }
  *   if (ICMP error) return pass
+ *   if (its server name is checked) follow that check
  *   if (not a reply) conn.mark = action.mark
  *   update conn; handle a close
  */
@@ -160,6 +175,14 @@ function emitExisting(a: Assembler): void {
   a.label('.tracked')
   loadPacketFlags(a, r1, packetFlags.isError)
   a.when(r1, 'ne', 0, '.pass')
+  a.load(u32, r1, conn, checked.phase)
+  a.when(r1, 'eq', phases.unchecked, '.followed')
+  a.when(r3, 'ne', 0, '.ofServer')
+  emitFollowClient(a, '.followed')
+  a.jump('.followed')
+  a.label('.ofServer')
+  emitFollowServer(a, '.followed')
+  a.label('.followed')
   a.when(r3, 'ne', 0, '.update')
   a.load(u32, r1, ctAction, markAt)
   a.load(u32, r2, conn, connection.mark)

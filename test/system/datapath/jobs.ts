@@ -15,6 +15,7 @@ export const jobs: readonly Job[] = [
     ),
     shards: ['features'],
   },
+  { files: ['system/datapath/datapath-names'], shards: ['default', 'search'] },
   { files: ['system/datapath/datapath-netfilter'], shards: ['features', 'search'] },
   { files: ['system/datapath/datapath-outage'], shards: ['features'] },
   { files: ['system/datapath/datapath-program'], shards: ['features'] },
@@ -32,7 +33,7 @@ export const jobs: readonly Job[] = [
   ...(['5.10', '6.1', '6.12'] as const).map(
     (kernel): Job => ({
       name: 'ebpf',
-      files: ['ct', 'program', 'scale'].map((file) => `system/datapath/datapath-${file}`),
+      files: ['ct', 'names', 'program', 'scale'].map((file) => `system/datapath/datapath-${file}`),
       shards: [kernel === '5.10' ? 'kernels' : 'optional'],
       guest: { kernel },
       // Millions of packets would take an emulated machine an hour.
