@@ -398,13 +398,8 @@ export class Forwarder {
         this.#receive(upcall)
       }),
     )
-    if (vports.size > 0) this.collectNames()
+    if (vports.size > 0) this.tls.tick()
     for (const vport of unfinished) this.traffic.noteLoss(this.topology.portOf(vport)?.id ?? '')
-  }
-
-  /** Brings the record of TLS server names up to date. With `isDue`, it hardly waits for a hello. */
-  collectNames(isDue = false): void {
-    for (const port of this.tls.tick(isDue)) this.traffic.noteLoss(port)
   }
 
   /** Installs some of the flows whose packets have not arrived yet. Returns whether there are more. */
@@ -427,7 +422,7 @@ export class Forwarder {
     if (nowMs < this.#nextCheckMs) return
     this.#nextCheckMs = nowMs + limits.checkMs
     this.#delivery.denials.tick(nowMs)
-    this.collectNames()
+    this.tls.tick()
     this.preparation.check()
     this.#follow(this.#delivery.floods.tick(nowMs))
     this.#probes.refreshHosts(nowMs)

@@ -20,9 +20,9 @@ export class TrafficReports {
 
   /** Reads the sensor now, or the sensor and the denials of `ports`, and reports. Returns whether more is waiting. */
   read(ports: readonly string[] | undefined): boolean {
-    const { traffic } = this.#forwarder
+    const { traffic, tls } = this.#forwarder
     const hasMore = ports === undefined ? traffic.step(true) : traffic.catchUpWith(new Set(ports))
-    this.#forwarder.collectNames(true)
+    tls.tick(true)
     this.flush(true)
     return hasMore
   }
@@ -36,7 +36,7 @@ export class TrafficReports {
     const needsRoutes = denials.length + serverNames.length > 0
     if (needsRoutes && !isForced) traffic.step()
     const forwarded = traffic.take(isForced || needsRoutes)
-    const losses = traffic.takeLosses()
+    const losses = [...traffic.takeLosses(), ...tls.names.takeLosses()]
     if (!isForced && !needsRoutes && forwarded.length + losses.length === 0) return
     this.#send({
       ...this.#origin,

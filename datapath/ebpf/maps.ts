@@ -1,8 +1,10 @@
 /** The maps of one datapath. They are either created, or adopted through the programs of a previous agent. */
 
 import { readFileSync } from 'node:fs'
+import { release } from 'node:os'
 import { provisionalMax } from '../../packet/connection-life.ts'
 import { keyWords } from '../../packet/flow-key.ts'
+import { measuresMaps } from '../linux/kernel-version.ts'
 import type { Arena } from '../linux/syscall.ts'
 import { type BpfMap, createMap, describeProgram, type MapShape, openMap } from './bpf.ts'
 import { cpusShape } from './cpu/layout.ts'
@@ -243,9 +245,13 @@ function withMemory(byName: Maps['byName'], hasNewMaps: boolean, oldConnections?
   }
 }
 
-/** Returns the kernel's memory for the maps in bytes. Before Linux 6.4, that is the kernel's estimate. */
+/**
+ * Returns the kernel's memory for the maps in bytes. Before Linux 6.4, that is the kernel's estimate, without the maps
+ * of server names, which are nearly always empty.
+ */
 export function memoryOf({ byName }: Maps): number {
   return Object.values(byName)
+    .filter(({ shape }) => measuresMaps(release()) || !(shape.name in serverNameShapes))
     .map(({ fd }) => /memlock:\s+(\d+)/.exec(readFileSync(`/proc/self/fdinfo/${fd}`, 'utf8'))?.[1])
     .reduce((sum, bytes) => sum + Number(bytes ?? 0), 0)
 }

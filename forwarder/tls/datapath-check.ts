@@ -75,8 +75,8 @@ export class DatapathCheck {
     if (name !== undefined) this.#dependencies.serverNames.verify(port.zone.tracked, key, name)
   }
 
-  /** Moves the datapath's record to `names`. Returns the ports that have lost a part of it. */
-  collect(): readonly string[] {
+  /** Moves the datapath's record to `names`. */
+  collect(): void {
     const { serverNames, topology, names, now } = this.#dependencies
     const portOf = (zone: number) => topology.zones.ofDatapath(zone)?.zone.id
     const { sent, lost } = serverNames.take()
@@ -87,7 +87,7 @@ export class DatapathCheck {
       if (port !== undefined)
         names.note(port, key, name, { kind: 'allowed' }, { connections, ...times })
     }
-    return lost.flatMap((zone) => portOf(zone) ?? [])
+    for (const port of lost.flatMap((zone) => portOf(zone) ?? [])) names.noteLoss(port)
   }
 
   #readClient(packet: Packet, opening: Opening, allowed: readonly string[]): Decision {

@@ -57,11 +57,11 @@ export class Inspector {
     )
   }
 
-  /** Brings `names` up to date, and returns the ports that have lost some. With `isDue`, it hardly waits for a hello. */
-  tick(isDue = false): readonly string[] {
+  /** Brings `names` up to date. With `isDue`, observe mode hardly waits for a hello. */
+  tick(isDue = false): void {
     this.refusals.tick()
     this.tables.tick(isDue)
-    return this.#check?.collect() ?? []
+    this.#check?.collect()
   }
 
   /** Adds the connections that the previous agent has verified alone. */

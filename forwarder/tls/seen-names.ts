@@ -1,6 +1,7 @@
 /** The record of the TLS server names that containers have sent. A container chooses them, so it is bounded. */
 import type { FlowKey } from '../../packet/flow-key.ts'
 import { tupleOf } from '../observe/one-way.ts'
+import type { Loss } from '../observe/report.ts'
 
 /** The limits of the record for one container. */
 export const limits = {
@@ -59,6 +60,7 @@ export class SeenNames {
   #records = new Map<string, Map<string, Counted<SeenServerName>>>()
   /** The denials that each port has reported individually in the current period. */
   readonly #listed = new Map<string, Set<string>>()
+  readonly #lost = new Set<string>()
   #periodEndMs = 0
   #nextMs = 0
 
@@ -66,7 +68,7 @@ export class SeenNames {
     this.#now = now
   }
 
-  /** Records connections, by default one. `key` is that of a client's packet, and `sent` is undefined if it is silent. */
+  /** Records connections, by default one. `key` is a client's, and `sent` is undefined for a silent one. */
   note(
     from: string,
     key: FlowKey,
@@ -104,6 +106,19 @@ export class SeenNames {
     const records = [...this.#records.values()].flatMap((own) => [...own.values()])
     this.#records = new Map()
     return records
+  }
+
+  /** Records that some connections of a port are missing. */
+  noteLoss(port: string): void {
+    this.#lost.add(port)
+  }
+
+  /** Returns and clears those losses. */
+  takeLosses(): readonly Loss[] {
+    if (this.#lost.size === 0) return none
+    const losses = [...this.#lost].map((port): Loss => ({ port, of: 'sent' }))
+    this.#lost.clear()
+    return losses
   }
 
   #mayList(from: string, own: string): boolean {

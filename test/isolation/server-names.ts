@@ -51,7 +51,7 @@ export const isReset = ({ flags }: { flags: number }) => (flags & tcpRst) !== 0
 
 /** Returns and clears the record of names. */
 export function seen({ forwarder }: Site): readonly string[] {
-  forwarder.collectNames()
+  forwarder.tls.tick()
   return forwarder.tls.names
     .take(true)
     .map(({ verdict, name, isSilent }) => `${verdict} ${isSilent ? '?' : name}`)
@@ -81,8 +81,7 @@ function testVerified(test: TestFn, open: Open): void {
           link.hasAgent = false
           t.true(link.write(first.length, [1, 2, 3]))
           t.true(link.acknowledge(first.length + 3))
-          link.fromClient({ flags: tcpSyn, sequence: 100 })
-          t.false(link.write(0, hello('other.test')))
+          t.false(link.open(hello('other.test')))
           link.hasAgent = true
           link.fromClient({ flags: tcpRst, sequence: 104 + first.length })
           t.true(link.connect())

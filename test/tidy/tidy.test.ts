@@ -38,7 +38,8 @@ const layers: Readonly<Record<string, readonly string[]>> = {
 const excluded: Readonly<Record<string, RegExp>> = {
   // These two are deterministic, and the forwarder knows only the interface of a datapath.
   simulator: /^(datapath|runtime|files)\//,
-  forwarder: /^(datapath\/(?!datapath|pools)|runtime\/(?!offenders|invariant)|files|api)/,
+  forwarder:
+    /^(datapath\/(?!datapath|pools|server-names)|runtime\/(?!offenders|invariant)|files|api)/,
   // These two act only through the topology and the host's interfaces.
   driver: /^(simulator|datapath\/(?!link|linux))/,
   gateway: /^(simulator|api|datapath\/(?!link|linux))/,
@@ -85,7 +86,16 @@ const packages: Record<string, readonly string[]> = {
   'jsonc-parser': ['text/json.ts', 'api-proxy/json-edit.ts', 'driver/container/directory.ts'],
   'p-map': ['topology/', 'driver/', 'cluster/', 'container-restart/', 'policy/'],
   shlex: ['cli/midonet/', 'diagnostics/'],
-  'lru-cache': ['driver/', 'neutron/', 'vtep/', 'cluster/', 'policy/', 'traffic/', 'diagnostics/'],
+  'lru-cache': [
+    'datapath/ebpf/server-name/',
+    'driver/',
+    'neutron/',
+    'vtep/',
+    'cluster/',
+    'policy/',
+    'traffic/',
+    'diagnostics/',
+  ],
   commander: ['cli/midonet/'],
   'sql.js': ['cli/cni/podman/database.ts'],
 }

@@ -12,7 +12,7 @@ export const memory = r7
 /** Points to the connection's value of `hellos`, or is 0. */
 export const held = r8
 
-/** The stack offset of the key of `connections`. With the zero word that follows, it is that of `hellos` and `locks`. */
+/** The stack offset of the key of `connections`. With the zero word after it, it is that of `hellos` and `locks`. */
 export const keyAt = local.otherKey
 
 /** BPF_NOEXIST (linux/bpf.h). */
@@ -53,7 +53,7 @@ export function pointAtZeros(a: Assembler, size: number): void {
   a.pointAt(r3, local.buffer)
 }
 
-/** Sets a register to 1 if it is 0, and otherwise to 0. It is branch-free, because the verifier follows every branch. */
+/** Sets a register to 1 if it is 0, and otherwise to 0. It has no branch, which the verifier would follow. */
 export function testZero(a: Assembler, register: Register): void {
   a.op('sub', register, 1)
   a.op('shr', register, 63)

@@ -205,7 +205,8 @@ function emitNameExtension(a: Assembler): void {
  *   for each character: ask if it is not valid, or ends an empty label, or makes a label too long
  */
 function emitName(a: Assembler): void {
-  const [index, labelSize] = [r5, r8]
+  const index = r5
+  const labelSize = r8
   clearName(a)
   a.store(u32, memory, scratch.cursor, r4)
   a.store(u32, memory, scratch.nameCount, r0)

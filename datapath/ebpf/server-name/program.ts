@@ -258,7 +258,7 @@ function emitOptions(a: Assembler): void {
   a.label('.plain')
 }
 
-/** Judges a segment other than a SYN. One without payload goes on without the lock, which its hello may need. */
+/** Judges a segment other than a SYN. One without payload continues without the lock, which its hello may need. */
 function emitSegment(a: Assembler): void {
   unlessVerified(a, '.unverified')
   a.jump('.renew')
@@ -361,7 +361,7 @@ function emitResults(a: Assembler): void {
   for (const name of ['pass', 'ask'] as const) {
     const unlocked = a.unique('unlocked')
     // conntrack/tuple.ts jumps to these for a packet that is not a whole TCP segment.
-    if (name === 'ask') a.label('.later').label('.other')
+    if (name === 'ask') for (const label of ['.later', '.other']) a.label(label)
     a.label(`.${name}`)
     a.load(u32, r1, memory, scratch.isLocked)
     a.when(r1, 'eq', 0, unlocked)

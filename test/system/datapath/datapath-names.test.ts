@@ -77,7 +77,7 @@ function withoutAgent(site: Site, family: 'ip' | 'ip6', port: number): TlsLink {
 }
 
 const counts = ({ forwarder }: Site) => {
-  forwarder.collectNames()
+  forwarder.tls.tick()
   const records = forwarder.tls.names.take(true)
   return records.map(({ connections, name, dst }) => `${connections} ${name} ${dst}`).sort()
 }
@@ -220,14 +220,14 @@ test.serial('the hellos of a container are limited, and abandoned ones make room
     links.filter((link) => !(link.connect() && link.write(0, first))),
     links.slice(-2),
   )
-  site.forwarder.collectNames()
+  site.forwarder.tls.tick()
   t.false(links.at(-2)?.write(0, first))
   t.like(site.forwarder.status().problems, [{ code: 'tls-limit', port: hostile.id, count: 3 }])
   t.true(links[0]?.acknowledge(first.length) && links[0].write(first.length, []))
   t.true(links.at(-2)?.write(0, first))
   links[1]?.fromClient({ flags: tcpRst, sequence: 101 + first.length })
   t.false(links[1]?.fromClient({ flags: tcpSyn, sequence: 100 }))
-  later(() => site.forwarder.collectNames())
+  later(() => site.forwarder.tls.tick())
   t.true(links.at(-1)?.write(0, first))
   t.false(links[2]?.write(0, second), 'an open connection keeps its hello')
 })
@@ -237,7 +237,7 @@ test.serial('the record of a container is limited, and its loss is reported', as
   for (let at = 0; at <= zoneLimits.records; at++)
     if (!send(withoutAgent(site, 'ip', 1_000 + at), hello(`n${at}.example`))) t.fail(`name ${at}`)
   t.is(seen(site).length, zoneLimits.records)
-  t.deepEqual(site.forwarder.traffic.takeLosses(), [{ port: hostile.id, of: 'sent' }])
+  t.deepEqual(site.forwarder.tls.names.takeLosses(), [{ port: hostile.id, of: 'sent' }])
   t.true(send(withoutAgent(site, 'ip', 999), first))
   t.deepEqual(seen(site), ['allowed a.example'])
 })
