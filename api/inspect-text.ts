@@ -18,16 +18,30 @@ export function decisionText(flow: Pick<Flow, 'verdict' | 'cause' | 'allowedBy'>
   return `${verdictText(flow)}${flow.allowedBy === undefined ? '' : ` by ${flow.allowedBy}`}`
 }
 
-/** Lists the DNS names of one address, as in `a.example.com or b.example.com or 3 more`. */
-export function dnsNamesText({ dnsNames = [] }: Pick<Flow, 'dnsNames'>): string {
-  const more = dnsNames.length > 2 ? [`${dnsNames.length - 2} more`] : []
-  return [...dnsNames.slice(0, 2), ...more].join(' or ')
+type NamedFlow = Pick<Flow, 'protocol' | 'verdict' | 'dnsNames' | 'serverName' | 'isUnattributed'>
+
+/** Returns the server name that a flow's client has sent, or else the names that it has resolved to the address. */
+export function namesOf({ serverName, dnsNames = [] }: NamedFlow): readonly string[] {
+  return serverName === undefined ? dnsNames : [serverName]
 }
 
-/** Returns the name of a flow's destination, with the DNS names under which the client knows it. */
-export function destinationText(flow: Pick<Flow, 'to' | 'dnsNames'>): string {
-  const names = dnsNamesText(flow)
-  return names === '' || names === flow.to ? flow.to : `${names} (${flow.to})`
+/** Returns whether traffic has passed whose names are only those of lookups. It may have been for any other name. */
+export function isNamedByLookup({ protocol, verdict, dnsNames, serverName }: NamedFlow): boolean {
+  const hasPassed = verdict !== 'refused' && protocol !== 'dns'
+  return hasPassed && serverName === undefined && dnsNames !== undefined
+}
+
+/** Returns the remark on the names of a flow, or an empty text. */
+export function nameRemark(flow: NamedFlow): string {
+  if (flow.isUnattributed) return 'not attributed to a name'
+  return isNamedByLookup(flow) ? 'by lookup' : ''
+}
+
+/** Returns a flow's destination, as in `a.example.com or b.example.com (192.0.2.1, by lookup)`. */
+export function destinationText(flow: NamedFlow & Pick<Flow, 'to'>): string {
+  const [name, ...details] = new Set([namesOf(flow).join(' or ') || flow.to, flow.to])
+  const remarks = [...details, nameRemark(flow)].filter(Boolean).join(', ')
+  return `${name}${remarks && ` (${remarks})`}`
 }
 
 /** Summarizes a network policy, as in `ingress, egress (observe mode)`. */

@@ -199,9 +199,15 @@ export interface Flow {
   readonly ingressEntry?: string | undefined
   /**
    * The names that the client has resolved to `dst`, the most recent first. The packets do not show which of them
-   * it has meant. With the protocol `dns`, this is the name of a denied lookup.
+   * it has meant, except by `serverName`. With the protocol `dns`, this is the name of a denied lookup.
    */
   readonly dnsNames?: string[] | undefined
+  /** The TLS server name that the client has sent. */
+  readonly serverName?: string | undefined
+  /** The number of connections, if their start was read. */
+  readonly connections?: number | undefined
+  /** Set for the packets of such connections that cannot be attributed to one of the names of their address. */
+  readonly isUnattributed?: true | undefined
   /** The entries of ingress and egress lists that have allowed the connection, in words. */
   readonly allowedBy?: string | undefined
   /** The entries of `allowedBy`. */

@@ -10,6 +10,7 @@ import { onStore } from '../../runtime/trigger.ts'
 import { until } from '../../runtime/wait.ts'
 import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
+import { firstLines } from '../../traffic/history/server-names.ts'
 
 const limits = {
   checkMs: 500,
@@ -113,10 +114,10 @@ function truncate(report: HostReport): HostReport {
     allowed.length <= reportLimits.allowed && report.refused.length <= reportLimits.refused
   return {
     ...report,
-    traffic: { allowed: allowed.slice(0, reportLimits.allowed), isComplete: isComplete && fits },
+    traffic: { allowed: firstLines(allowed, reportLimits.allowed), isComplete: isComplete && fits },
     problems: report.problems.slice(0, reportLimits.problems),
     tunnels: report.tunnels.slice(0, reportLimits.tunnels),
     sessions: report.sessions.slice(0, reportLimits.sessions),
-    refused: report.refused.slice(0, reportLimits.refused),
+    refused: firstLines(report.refused, reportLimits.refused),
   }
 }

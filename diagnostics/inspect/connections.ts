@@ -9,6 +9,7 @@ import type {
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { connectionOf, isMoreDecisive } from '../../traffic/history/list.ts'
+import { repeatsNames } from '../../traffic/history/server-names.ts'
 import { type ClusterInventory, ownerFinder } from './inventory.ts'
 
 /** The flows that one host has reported. */
@@ -21,6 +22,7 @@ export interface HostFlows {
 export function reportedFlow(flow: Flow): Flow {
   const { from, to, src, dst, protocol, port, verdict, cause, packets, last } = flow
   const { dnsNames, allowedBy, allowingEntries, causeCode, deniedBy, ingressEntry } = flow
+  const { serverName, connections, isUnattributed } = flow
   return {
     from,
     to,
@@ -33,6 +35,9 @@ export function reportedFlow(flow: Flow): Flow {
     packets,
     last,
     ...(dnsNames !== undefined && { dnsNames }),
+    ...(serverName !== undefined && { serverName }),
+    ...(connections !== undefined && { connections }),
+    ...(isUnattributed && { isUnattributed }),
     ...(allowedBy !== undefined && { allowedBy }),
     ...(allowingEntries !== undefined && { allowingEntries }),
     ...(causeCode !== undefined && { causeCode }),
@@ -46,8 +51,11 @@ export function combineFlows(inventory: ClusterInventory, all: readonly HostFlow
   const peerOf = peerFinder(inventory)
   const vipServerOf = vipServerFinder(inventory)
   const lines = new Map<string, Connection>()
+  const isRepeated = repeatsNames(
+    all.flatMap(({ host, flows }) => flows.map((flow) => ({ ...flow, host }))),
+  )
   for (const { host, flows } of all)
-    for (const flow of flows) {
+    for (const flow of flows.filter((flow) => !isRepeated(flow, host))) {
       const { from, to, src, dst, protocol } = flow
       // A container chooses the name of a denied lookup, which must not pass for the name of another container.
       const server: Peer =

@@ -352,7 +352,10 @@ test("a connection between hosts keeps the names and entries of its client's hos
   ]
   for (const order of [reports, reports.toReversed()])
     t.like(combineFlows(inventory, order), [{ allowedBy, allowingEntries, dnsNames, last: '2' }])
-  t.is(destinationText({ to: 'db', dnsNames }), 'a.example.com or b.example.com or 1 more (db)')
+  t.is(
+    destinationText({ ...atServer, to: 'db', dnsNames }),
+    `${dnsNames.join(' or ')} (db, by lookup)`,
+  )
 })
 
 test('the port of the DNS proxy is no container, network or event', async (t) => {

@@ -112,10 +112,10 @@ test.serial('flows, the flow log and the metrics have DNS names and entries', as
   t.is((await Promise.all([...denied, connect('trial', 'db')])).join(''), '')
   const [egress, wildcard] = ['not in its egress list', 'egress entry "*.example.org:80"']
   const ofHost = `its ${wildcard} never opens an address of the host; add an entry for host`
-  const shared = `${app} | www.example.org or img.example.org (44.1.0.3) | tcp 80 | allowed by ${wildcard}`
+  const shared = `${app} | www.example.org or img.example.org (44.1.0.3, by lookup) | tcp 80 | allowed by ${wildcard}`
   const lines = [
     `${app} | 44.1.0.9 | tcp 80 | denied: ${egress}`,
-    `${app} | api.example.com (44.1.0.1) | tcp 80 | allowed by egress entry "api.example.com:80"`,
+    `${app} | api.example.com (44.1.0.1, by lookup) | tcp 80 | allowed by egress entry "api.example.com:80"`,
     `${app} | host.example.org (${hostAddress}) | tcp 80 | denied: ${ofHost}`,
     `${app} | intranet.example.org (${remote.private}) | tcp 80 | denied: its ${wildcard} is a wildcard, ` +
       'which never opens a private address, the LAN or a container; add the exact name',
@@ -123,7 +123,7 @@ test.serial('flows, the flow log and the metrics have DNS names and entries', as
     `${app} | shop-db-1 | tcp 80 | allowed by egress entry "db:80" and ingress entry "app:80"`,
     `${app} | shop-db-1 | tcp 81 | denied: ${egress}, nor in the destination's ingress list`,
     shared,
-    `trial | secret.example.com (44.1.0.2) | tcp 80 | would be denied: ${egress}`,
+    `trial | secret.example.com (44.1.0.2, by lookup) | tcp 80 | would be denied: ${egress}`,
     `trial | secret.example.com | dns | would be denied: ${egress}`,
     `trial | shop-db-1 | tcp 80 | denied: not in the destination's ingress list, nor in its egress list`,
   ]
@@ -164,7 +164,7 @@ test.serial('flows has the lookups of a container that has already exited', asyn
   await eventually(
     t,
     async () => String(await flows('--from', 'job')),
-    /^job \| api.example.com \(44.1.0.1\) \| tcp 80 \| allowed.*,job \| api.example.com.evil.example \| dns \| denied/,
+    /^job \| api.example.com \(44.1.0.1, by lookup\) \| tcp 80 \| allowed.*,job \| api.example.com.evil.example \| dns \| denied/,
   )
   t.notRegex(await engine.metrics(), /container="job"/)
 })
@@ -174,7 +174,10 @@ test.serial('ps, inspect and events show the lists, and no generated object', as
   t.regex(ps, /\nshop-db-1 .* ingress, egress\ntrial .* egress \(observe mode\)$/)
   const inspected = await midonet('inspect', 'shop-app-1')
   t.regex(inspected, /Inbound +not filtered\n.*\n +accept to db:80 +\(egress list\)\n/)
-  t.regex(inspected, /api\.example\.com \(44\.1\.0\.1\) +tcp 80 +\d+ +allowed by egress entry/)
+  t.regex(
+    inspected,
+    /api\.example\.com \(44\.1\.0\.1, by lookup\) +tcp 80 +\d+ +allowed by egress entry/,
+  )
   t.regex(await midonet('inspect', 'trial'), /reject everything else.*not enforced/)
   const events = await midonet('events')
   t.regex(events, /container connect shop-db-1 .*ingress=app:80 egress=none/)

@@ -88,7 +88,7 @@ test.serial('a job survives restarts of the agent, and reports say what they lac
   t.like(await job.ended, {
     code: 3,
     stderr:
-      'allowed  packages.example.com:80  2 connections\n' +
+      'allowed  packages.example.com:80  2 connections (by lookup)\n' +
       'the record is incomplete: the agent was not running during a part of the run\n',
   })
   await eventually(t, () => world.leftovers(), [])

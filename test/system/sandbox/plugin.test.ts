@@ -13,7 +13,11 @@ test.serial(
       await world.sh(
         '/var/lib/midonet/midonet run --allow packages.example.com:80 -- --name first busybox wget -qO- http://packages.example.com/',
       ),
-      { code: 0, stdout: 'outside\n', stderr: 'allowed  packages.example.com:80  1 connection\n' },
+      {
+        code: 0,
+        stdout: 'outside\n',
+        stderr: 'allowed  packages.example.com:80  1 connection (by lookup)\n',
+      },
     )
     const refused = await world.sh(
       '/var/lib/midonet/midonet run -- -v /run/midonet:/m busybox true',

@@ -32,7 +32,7 @@ test.serial('a job reaches what is allowed, and its report outlives it', async (
   t.regex(stdout, /^input\n(outside\n){3}CapBnd:\s+00000000a80405fb\n$/)
   t.is(
     summaryOf(stderr),
-    'allowed  packages.example.com:80  3 connections\n' +
+    'allowed  packages.example.com:80  3 connections (by lookup)\n' +
       'denied   packages.example.com:81  1 connection ' +
       '(its egress entry "packages.example.com:80" has another port or protocol)\n' +
       'denied   telemetry.example.net    2 lookups\n',

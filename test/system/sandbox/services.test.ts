@@ -34,7 +34,7 @@ test.serial('a job uses a database that shares its list and its report', async (
   )
   const summary =
     'allowed  db:6379                  1 connection\n' +
-    'allowed  packages.example.com:80  1 connection of service db\n' +
+    'allowed  packages.example.com:80  1 connection of service db (by lookup)\n' +
     'denied   telemetry.example.net    2 lookups of service db (expected)\n'
   t.like(result, { code: 0, stdout: '1\n' }, result.stderr)
   t.is(result.stderr.replace(/^midonet: waiting for .*\n/, ''), summary)
