@@ -14,10 +14,15 @@ export interface ReportLine {
   /** TCP has connections, and the other protocols have packets. */
   readonly unit: 'connections' | 'packets' | 'lookups'
   /**
-   * Present if the agent has read the start of the connections. With `seen`, the destination has the server name.
+   * Present if the start of the connections was read. With `seen`, the destination has the server name.
    * With `silent`, the client has sent nothing, as when a connection fails.
    */
   readonly serverName?: 'seen' | 'missing' | 'silent'
+  /**
+   * Present if the destination has only the name of a lookup: all names that the container has resolved to the address.
+   * The traffic does not show which of them it was for, if any.
+   */
+  readonly dnsNames?: readonly string[]
   /** The entries that allow the traffic. An address can have several names, and then has an entry for each. */
   readonly entries: readonly string[]
   /** The service of a job that has sent the traffic. Absent for the job's own container. */

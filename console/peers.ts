@@ -1,5 +1,6 @@
 /** The containers and services behind the ends of a connection. */
 import type { TopologyView } from '../api/console-view.ts'
+import { namesOf } from '../api/inspect-text.ts'
 import type { Connection, ContainerRef, Peer } from '../api/inspect-view.ts'
 
 /** Returns the key of a container. */
@@ -25,14 +26,15 @@ export function containerFinder({ containers }: TopologyView) {
 /** Returns a function that names both ends of a connection. A service outside `project` has its own project too. */
 export function endNamer(topology: TopologyView) {
   const containerOf = containerFinder(topology)
-  return ({ client, server, dnsNames }: Connection, project: string | undefined) => {
+  return (flow: Connection, project: string | undefined) => {
+    const { client, server } = flow
     const nameOf = (peer: Peer) => {
       const { service, project: own = project } = containerOf(peer) ?? {}
       if (service === undefined) return peer.type === 'host' ? `host ${peer.name}` : peer.name
       return own === project ? service : `${own}-${service}`
     }
-    const dnsName = server.type === 'outside' ? dnsNames?.[0] : undefined
-    return { from: nameOf(client), to: dnsName ?? nameOf(server) }
+    const dnsNames = server.type === 'outside' ? namesOf(flow).join(' or ') : ''
+    return { from: nameOf(client), to: dnsNames || nameOf(server) }
   }
 }
 

@@ -1,5 +1,5 @@
 /** The selection and the table of connections, which several pages share. */
-import { dnsNamesText, serviceText, verdictText } from '../api/inspect-text.ts'
+import { nameRemark, namesOf, serviceText, verdictText } from '../api/inspect-text.ts'
 import type { Connection, Peer, RecentConnections } from '../api/inspect-view.ts'
 import { linkTo, type Query } from './address.ts'
 import type { View } from './agent.ts'
@@ -38,7 +38,7 @@ export function chooseConnections({ traffic, now }: View, query: Query): readonl
   return traffic.connections.filter((connection) => {
     const { client, server, src, dst, protocol, port, cause, host, verdict, last } = connection
     const isWanted = !query.verdict || (query.verdict === 'allowed') === (verdict === 'passed')
-    const names = [...[client, server].map(labelOf), connection.dnsNames, connection.allowedBy]
+    const names = [...[client, server].map(labelOf), namesOf(connection), connection.allowedBy]
     return last >= since && isWanted && matches(names, src, dst, protocol, port, cause, host)
   })
 }
@@ -147,21 +147,22 @@ function labelOf({ type, name }: Peer): string {
   return type === 'outside' || type === 'gateway' ? type : name
 }
 
-/** An outside server appears under the names that its client has looked up. */
+/** An outside server appears under the name that its client has sent, or else under those that it has looked up. */
 function ServerName({ flow }: { flow: Connection }) {
   const { server, to, dst, protocol } = flow
-  const names = protocol === 'dns' ? to : dnsNamesText(flow)
+  const names = protocol === 'dns' ? to : namesOf(flow).join(' or ')
+  const withRemark = (text: string) => [text, nameRemark(flow)].filter(Boolean).join(', ')
   if (names === '' || server.type !== 'outside')
     return (
       <>
         <PeerName peer={server} address={dst} />
-        {names && <small>{names}</small>}
+        {withRemark(names) && <small>{withRemark(names)}</small>}
       </>
     )
   return (
     <>
-      <span title={flow.dnsNames?.join(', ')}>{names}</span>
-      <small>{protocol === 'dns' ? 'lookup' : dst}</small>
+      <span>{names}</span>
+      <small>{protocol === 'dns' ? 'lookup' : withRemark(dst)}</small>
     </>
   )
 }

@@ -19,7 +19,17 @@ export interface Cause {
   readonly isSynAck?: boolean | undefined
 }
 
-/** The new traffic from one client to one port of a server that had the same verdict. No packet is in two events. */
+/** The start of some connections. See `SeenServerName`. */
+export interface Hello {
+  readonly name: string
+  readonly isSilent: boolean
+  readonly isExcess?: boolean | undefined
+}
+
+/**
+ * The new traffic from one client to one port of a server that had the same verdict. A connection whose server name is
+ * read is in two events, in any order: one has its `hello`, and the other is `unattributed`.
+ */
 export interface Connection {
   readonly client: End
   /** Has the address that the client has dialed. */
@@ -34,12 +44,13 @@ export interface Connection {
   readonly merged?: Forwarded['merged']
   /** The names by which the client knows the server, the most recent first. */
   readonly dnsNames: readonly string[]
-  /** Present if the agent has read the start of the connections. See `SeenServerName`. */
-  readonly hello?: {
-    readonly name: string
-    readonly isSilent: boolean
-    readonly isExcess?: boolean | undefined
-  }
+  /** Present if the start of the connections was read. Each then counts as one packet. */
+  readonly hello?: Hello | undefined
+  /**
+   * Present for the sensor's counts of such connections, which cannot tell the names of one address apart.
+   * `earlierHello` is the last one that has passed, if all packets belong to connections of earlier events.
+   */
+  readonly unattributed?: { readonly earlierHello: Hello | undefined }
   readonly verdict: 'allowed' | 'observed' | 'denied'
   readonly cause?: Cause | undefined
   /**

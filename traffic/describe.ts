@@ -5,10 +5,20 @@ import type { ConnectionRoute } from '../forwarder/observe/report.ts'
 import type { RoundTrip } from '../forwarder/observe/round-trip.ts'
 import { displayName, type Names } from '../names/names.ts'
 import { protoIcmpv6, protoTcp } from '../packet/extract.ts'
-import { allowingEntries, entriesText, findUnopened, listNetworkOf } from '../policy/decision.ts'
+import {
+  type AllowingEntry,
+  allowingEntries,
+  coversService,
+  entriesText,
+  findUnopened,
+  listNetworkOf,
+} from '../policy/decision.ts'
 import type { RecentContainers } from '../policy/recent.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import type { Vip } from '../topology/model.ts'
+import { matchesName, parseEntry } from '../topology/policy/entry.ts'
+import { policyInForce } from '../topology/policy/in-force.ts'
+import { storedListOf } from '../topology/policy/stored.ts'
 import { siblingsOf } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
 import { denyingLists, withSecondList } from '../trace/both-lists.ts'
@@ -145,6 +155,8 @@ export interface RouteDescription {
   readonly line: Description
   /** The places at which the host returns its packets to the datapath. */
   readonly laterLegs: readonly AtPort[]
+  /** The entries that have allowed its first packet. */
+  readonly entries: readonly AllowingEntry[]
   /** The endpoints whose names the line has. */
   readonly endpoints: Readonly<Record<'from' | 'to', string | undefined>>
 }
@@ -184,10 +196,6 @@ export async function describeRoute(
   const named =
     vip === undefined ? peers.nameOf(to, from) : (vip.name ?? names.get(vip.id) ?? vip.address)
   const entries = allowingEntries(reader, [trip, ...laterLegs.map((leg) => leg.trip)])
-  const allowing = entries.length > 0 && {
-    allowedBy: entriesText(entries),
-    allowingEntries: entries.map(({ direction, entry }) => ({ direction, entry })),
-  }
   const line: Description = {
     from: peers.nameOf(from, to),
     to: end === 'local' ? 'host' : end === 'external' ? dst : named,
@@ -196,7 +204,7 @@ export async function describeRoute(
     protocol: protocolName(sent.protocol),
     port: dstPort,
     ...(failure === undefined
-      ? { verdict: 'passed', cause: '', ...allowing }
+      ? { verdict: 'passed', cause: '', ...allowingFields(entries) }
       : { verdict: 'refused', ...causeOf(failure, names) }),
   }
   // The denial of a reply has no ingress port, and has the addresses from before or after a tenant's NAT.
@@ -213,7 +221,45 @@ export async function describeRoute(
     from: peers.endpointOf(from, to),
     to: vip === undefined && line.to === named ? peers.endpointOf(to, from) : undefined,
   }
-  return { line, endpoints, laterLegs: places }
+  return { line, endpoints, entries, laterLegs: places }
+}
+
+function allowingFields(
+  entries: readonly AllowingEntry[],
+): Pick<FlowLine, 'allowedBy' | 'allowingEntries'> {
+  if (entries.length === 0) return {}
+  return {
+    allowedBy: entriesText(entries),
+    allowingEntries: entries.map(({ direction, entry }) => ({ direction, entry })),
+  }
+}
+
+/**
+ * Gives an allowed line the egress entry of its server name. The `entries` of its route are those of a SYN, which the
+ * entry of any name of the address lets pass.
+ */
+export function withEntryOfName(
+  { reader, recent }: Naming,
+  client: string,
+  line: Description,
+  entries: readonly AllowingEntry[],
+): Description {
+  const { allowedBy, allowingEntries, ...rest } = line
+  const { serverName, verdict, port } = line
+  if (serverName === undefined || verdict !== 'passed') return line
+  const hasName = (text: string) => matchesName(text.replace(/[:/].*/, ''), serverName)
+  const isRight = ({ direction, entry }: AllowingEntry) =>
+    direction === 'egress' && (hasName(entry) || parseEntry(entry, direction).peer.kind !== 'dns')
+  if (entries.some(isRight)) return line
+  const endpoint = recent?.endpoint(client)
+  const entry = policyInForce(reader, endpoint)?.egress?.find(
+    (text) => hasName(text) && coversService(parseEntry(text, 'egress'), 'tcp', port),
+  )
+  const ingress = entries.filter(({ direction }) => direction === 'ingress')
+  if (endpoint === undefined || entry === undefined) return { ...rest, ...allowingFields(ingress) }
+  const storedList = storedListOf(reader, endpoint, 'egress')(entry)
+  const egress = { direction: 'egress', entry, ...(storedList && { storedList }) } as const
+  return { ...rest, ...allowingFields([egress, ...ingress]) }
 }
 
 /** Returns the port that a request has at a VIP for all ports. A request to a host has the published port instead. */

@@ -94,11 +94,14 @@ export function sightingsOf(
   dependencies: SightingDependencies,
   connection: Connection,
 ): readonly Sighting[] {
-  const { client, server, path, hello, verdict, arrival } = connection
+  const { client, server, path, verdict, arrival, unattributed } = connection
+  const hello = connection.hello ?? unattributed?.earlierHello
   if (path === undefined && (hello === undefined || verdict === 'denied')) return []
   const isObserved = ({ port }: End) => observedEndpoint(dependencies, port) !== undefined
+  // The entry of a new connection depends on its hello, which is in another event.
+  const isEgress = isObserved(client) && (unattributed === undefined || hello !== undefined)
   const sightings = [
-    ...(isObserved(client) ? [sightingOf(dependencies, connection, 'egress')] : []),
+    ...(isEgress ? [sightingOf(dependencies, { ...connection, hello }, 'egress')] : []),
     ...(arrival && isObserved(server) ? [sightingOf(dependencies, connection, 'ingress')] : []),
   ]
   // A packet to port 0 must not become an entry for all ports.

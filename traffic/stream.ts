@@ -2,9 +2,9 @@
  * The one stream of this host's connections. The forwarder has three witnesses, and some connections pass several. The
  * stream takes each verdict from the one that knows it:
  *
- *   the sensor         forwarded packets, also those that only observe mode lets pass
- *   the TLS inspector  connections whose verdict depends on their server name; the sensor adds their packets
- *   the denials        dropped packets
+ *   the sensor        forwarded packets, also those that only observe mode lets pass
+ *   the server names  connections whose verdict depends on their name; the sensor adds their route, earlier or later
+ *   the denials       dropped packets
  */
 import { LRUCache } from 'lru-cache'
 import type { Denial } from '../forwarder/observe/denials.ts'
@@ -18,14 +18,13 @@ import type { Scope } from '../runtime/scope.ts'
 import type { Source } from '../runtime/trigger.ts'
 import { dnsPort } from '../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../topology/policy/list.ts'
-import type { Cause, Connection, Gap, TrafficEvents } from './connection.ts'
+import type { Cause, Connection, Gap, Hello, TrafficEvents } from './connection.ts'
 
 /** The part of a connection that its route decides. */
 type Ends = Pick<
   Connection,
   'client' | 'server' | 'protocol' | 'port' | 'arrival' | 'verdict' | 'cause'
 >
-type Counts = Pick<Connection, 'connections' | 'packets' | 'firstMs' | 'lastMs'>
 
 /** An entry of the sensor. */
 interface Path {
@@ -38,14 +37,18 @@ interface Path {
   route: ConnectionRoute | undefined
 }
 
-/** The connections of a client to one port of a server, whose start the agent reads. */
+/** The connections of a client to one port of a server, whose start is read. */
 interface Inspected {
   path?: Path
-  /** The last server name that has passed. */
-  passed?: SeenServerName
-  /** The packets that wait for the first name to pass. */
-  packets: number
+  /** The last hello that has passed. */
+  passed?: Hello | undefined
+  /** The names that have passed before the sensor has reported the path. */
+  early?: Map<string, SeenServerName> | undefined
 }
+
+/** The number of early names of an address whose lines the path completes. */
+const earlyMax = 16
+const silence: Hello = { name: '', isSilent: true }
 
 const proxyAddresses: readonly string[] = [dnsProxyAddress, dnsProxyAddress6]
 
@@ -100,13 +103,13 @@ export class TrafficStream extends Emitter<TrafficEvents> {
     const isSensed = ({ isObserved, isReply, protocol }: Denial) =>
       hasSensor && isObserved && isReply !== true && protocol !== etherTypeArp
     return [
-      ...forwarded.flatMap((packets) => this.#ofForwarded(packets) ?? []),
+      ...forwarded.flatMap((packets) => this.#ofForwarded(packets)),
       ...serverNames.map((seen) => this.#ofServerName(seen)),
       ...denials.filter((denial) => !isSensed(denial)).map((denial) => this.#ofDenial(denial)),
     ]
   }
 
-  #ofForwarded({ id, route, merged, ...counts }: Forwarded): Connection | undefined {
+  #ofForwarded({ id, route, merged, ...counts }: Forwarded): readonly Connection[] {
     if (route !== undefined)
       this.#paths.set(id, {
         id,
@@ -116,25 +119,31 @@ export class TrafficStream extends Emitter<TrafficEvents> {
         isToProxy: route.sent.dstPort === dnsPort && proxyAddresses.includes(route.sent.dst),
       })
     const path = this.#paths.get(id)
-    if (path === undefined) return undefined
+    if (path === undefined) return []
     if (path.isToProxy) {
       // No event takes this route, and nearly every container has one.
       path.route = undefined
-      return undefined
+      return []
     }
-    const { client, server, port } = path.ends
+    const { client, server } = path.ends
     const dnsNames = merged ? [] : this.#recent.dnsNames(client.port, server.address)
-    const connection = { ...path.ends, ...counts, merged, dnsNames }
-    if (!path.isInspected || merged !== undefined) return { ...connection, path: takeRoute(path) }
-    // The previous agent has verified a connection that continues without a SYN.
-    if (counts.connections === 0 && !this.#inspected.has(keyOf(client.port, server.address, port)))
-      return { ...connection, path: takeRoute(path), hello: { name: '', isSilent: true } }
-    const inspected = this.#inspectedAt(keyOf(client.port, server.address, port))
-    inspected.path = path
-    if (inspected.passed !== undefined)
-      return this.#withName(inspected.passed, path, { ...counts, connections: 0 })
-    inspected.packets += counts.packets
-    return undefined
+    const connection = { ...path.ends, ...counts, merged, dnsNames, path: takeRoute(path) }
+    return path.isInspected && merged === undefined
+      ? this.#ofInspected(connection, path)
+      : [connection]
+  }
+
+  #ofInspected(connection: Connection, path: Path): readonly Connection[] {
+    const key = keyOf(connection.client.port, connection.server.address, connection.port)
+    const isContinued = connection.connections === 0
+    // A connection that continues without a SYN has started before this worker.
+    const inspected = this.#inspected.get(key) ?? { passed: isContinued ? silence : undefined }
+    this.#inspected.set(key, { passed: inspected.passed, path })
+    const earlierHello = isContinued ? inspected.passed : undefined
+    const completed = [...(inspected.early?.values() ?? [])].map((seen) =>
+      this.#withName({ ...seen, connections: 0 }, path),
+    )
+    return [{ ...connection, unattributed: { earlierHello } }, ...completed]
   }
 
   #endsOf({ from, sent, trip, observedBy }: ConnectionRoute): Ends {
@@ -163,25 +172,22 @@ export class TrafficStream extends Emitter<TrafficEvents> {
     }
   }
 
-  #inspectedAt(key: string): Inspected {
-    const inspected = this.#inspected.get(key) ?? { packets: 0 }
-    this.#inspected.set(key, inspected)
-    return inspected
-  }
-
   #ofServerName(seen: SeenServerName): Connection {
-    const { from, dst, port, verdict, connections, firstMs, lastMs } = seen
-    const counts = { connections, packets: connections, firstMs, lastMs }
-    const inspected = this.#inspectedAt(keyOf(from, dst, port))
-    if (verdict === 'denied') return this.#withName(seen, undefined, counts)
-    const { path, packets } = inspected
-    inspected.passed = seen
-    inspected.packets = 0
-    return this.#withName(seen, path, path === undefined ? counts : { ...counts, packets })
+    const { from, dst, port, name, verdict } = seen
+    if (verdict === 'denied' || dst === '') return this.#withName(seen, undefined)
+    const inspected = this.#inspected.get(keyOf(from, dst, port)) ?? {}
+    this.#inspected.set(keyOf(from, dst, port), inspected)
+    const connection = this.#withName(seen, inspected.path)
+    inspected.passed = connection.hello
+    if (inspected.path === undefined) inspected.early ??= new Map()
+    if (inspected.early !== undefined && inspected.early.size < earlyMax)
+      inspected.early.set(name, seen)
+    return connection
   }
 
-  #withName(seen: SeenServerName, path: Path | undefined, counts: Counts): Connection {
+  #withName(seen: SeenServerName, path: Path | undefined): Connection {
     const { from, src, dst, port, name, isSilent = false, isExcess, verdict } = seen
+    const { connections, firstMs, lastMs } = seen
     const resolved = this.#recent.dnsNames(from, dst)
     // A container chooses the name, so it replaces those of the address only if it is one of them, or the cause.
     const isMeant = name !== '' && (seen.isByName === true || resolved.includes(name))
@@ -197,7 +203,10 @@ export class TrafficStream extends Emitter<TrafficEvents> {
       dnsNames: isMeant ? [name] : resolved,
       hello: { name, isSilent, isExcess },
       path: path && takeRoute(path),
-      ...counts,
+      connections,
+      packets: connections,
+      firstMs,
+      lastMs,
     }
   }
 

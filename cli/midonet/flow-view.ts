@@ -1,7 +1,7 @@
 /** The output of `midonet flows`: a table, or a stream of lines with `--follow`. */
 
 import { setTimeout as sleep } from 'node:timers/promises'
-import { decisionText, destinationText } from '../../api/inspect-text.ts'
+import { decisionText, destinationText, isNamedByLookup, namesOf } from '../../api/inspect-text.ts'
 import type { FlowGap } from '../../api/inspect-view.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { parseSince } from '../../text/since.ts'
@@ -28,8 +28,11 @@ const followAll = { everyMs: 3_000, since: '2m' } as const
 /** The number of counters that `--follow` remembers for connections that are not listed at the moment. */
 const seenMax = 20_000
 
+const lookupLegend = '? marks a name that is known only from a lookup of the address.'
+
 const gapTexts: Readonly<Record<string, string>> = {
   overload: 'they had too many different addresses and ports',
+  'too-many-names': 'they had too many different TLS server names',
   'no-sensor': 'the kernel cannot run or attach eBPF programs',
   'agent-failed': 'the agent failed to handle them; see its log',
 }
@@ -128,7 +131,8 @@ export function formatFlows(
             ['UTC', 'FROM', 'TO', 'PORT', 'VERDICT'],
             flows.toReversed().map((flow) => briefCellsOf(flow, width)),
           )
-  return [...lines, ...new Set(gaps.map(gapText))].join('\n')
+  const legend = width !== undefined && flows.some(isNamedByLookup) ? [lookupLegend] : []
+  return [...lines, ...legend, ...new Set(gaps.map(gapText))].join('\n')
 }
 
 /**
@@ -193,8 +197,14 @@ function briefCellsOf(flow: FlowLine, width: number): readonly string[] {
   return [
     time.length > 8 ? time.slice(5) : time,
     abbreviate(from, most),
-    abbreviate(flow.dnsNames?.[0] ?? withPeers(flow.to, flow.dst, flow), most + 4),
+    briefDestination(flow, most + 4),
     port.replace(' (IPv6)', ' v6'),
     decisionText({ verdict: flow.verdict, cause: flow.cause }),
   ]
+}
+
+function briefDestination(flow: FlowLine, most: number): string {
+  const [name = withPeers(flow.to, flow.dst, flow), ...others] = namesOf(flow)
+  const marks = `${isNamedByLookup(flow) ? '?' : ''}${others.length > 0 ? ` +${others.length}` : ''}`
+  return `${abbreviate(name, most - marks.length)}${marks}`
 }

@@ -8,6 +8,12 @@ import { type AllowingList, listFor } from '../../traffic/entries.ts'
 /** The exit statuses that describe a report. */
 export const reportStatus = { clean: 0, denied: 1, incomplete: 3 } as const
 
+const denialRemarks = {
+  seen: 'TLS server name',
+  missing: 'no TLS server name',
+  silent: 'too many connections',
+} as const
+
 /** Returns the exit status for a report. An incomplete record may lack a denial. */
 export function statusOf({ lines, isComplete }: RunReport): number {
   if (lines.some(({ verdict, isExpected }) => verdict === 'denied' && !isExpected))
@@ -106,13 +112,13 @@ export function detailsOf(line: ReportLine): string {
   return `${service ? ` of service ${service}` : ''}${remarkOf(line)}${why ? ` (${why})` : ''}`
 }
 
-function remarkOf({ verdict, destination, serverName, entries }: ReportLine): string {
-  if (serverName === 'silent')
-    return verdict === 'denied' ? ' (too many connections)' : ' (no data)'
-  if (verdict === 'denied' && serverName !== undefined)
-    return serverName === 'seen' ? ' (TLS server name)' : ' (no TLS server name)'
-  const others =
-    serverName === 'seen' ? [] : entries.filter((entry) => peerOf(entry) !== peerOf(destination))
-  const isNamed = others.length > 0 && entries.includes(destination)
-  return isNamed ? ` (same address as ${others.map(peerOf).join(', ')})` : ''
+function remarkOf({ verdict, destination, serverName, dnsNames }: ReportLine): string {
+  const others = dnsNames?.filter((name) => name !== peerOf(destination)) ?? []
+  const remarks = [
+    ...(verdict === 'denied' && serverName !== undefined ? [denialRemarks[serverName]] : []),
+    ...(verdict !== 'denied' && serverName === 'silent' ? ['no data'] : []),
+    ...(verdict !== 'denied' && dnsNames !== undefined ? ['by lookup'] : []),
+    ...(others.length > 0 ? [`same address as ${others.join(', ')}`] : []),
+  ]
+  return remarks.length === 0 ? '' : ` (${remarks.join('; ')})`
 }

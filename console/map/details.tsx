@@ -1,7 +1,7 @@
 /** The connections and lists of the selected box, beside the map. */
 import { useLayoutEffect, useRef } from 'preact/hooks'
 import type { TopologyView } from '../../api/console-view.ts'
-import { serviceText, verdictText } from '../../api/inspect-text.ts'
+import { nameRemark, serviceText, verdictText } from '../../api/inspect-text.ts'
 import type { Connection, ContainerSummary } from '../../api/inspect-view.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { change, linkTo } from '../address.ts'
@@ -84,8 +84,15 @@ function Connections({
   flows: readonly Connection[]
   peerOf: (flow: Connection) => string
 }) {
+  const remarkOf = (flow: Connection) => (flow.server.type === 'outside' ? nameRemark(flow) : '')
   const keyOf = (flow: Connection) =>
-    [Number(flow.verdict === 'passed'), peerOf(flow), serviceText(flow), flow.verdict].join()
+    [
+      Number(flow.verdict === 'passed'),
+      peerOf(flow),
+      serviceText(flow),
+      flow.verdict,
+      remarkOf(flow),
+    ].join()
   const rows = [...new Map(flows.map((flow) => [keyOf(flow), flow]))].sort(([a], [b]) =>
     a.localeCompare(b),
   )
@@ -98,6 +105,7 @@ function Connections({
         <div class="row" key={key}>
           <span>
             {peerOf(flow)}
+            {remarkOf(flow) && <small>{remarkOf(flow)}</small>}
             {flow.cause && <small>{`${verdictText(flow)}: ${flow.cause}`}</small>}
           </span>
           <Badge

@@ -1,5 +1,5 @@
 /** The graph of who connects to whom. To stay readable, it collapses applications and domains into single boxes. */
-import { serviceText, verdictText } from '../../api/inspect-text.ts'
+import { namesOf, serviceText, verdictText } from '../../api/inspect-text.ts'
 import type { Connection } from '../../api/inspect-view.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { linkTo, type Query } from '../address.ts'
@@ -170,7 +170,7 @@ function applicationNode(
   const denials = ['refused', 'observed'].flatMap((verdict): Note | [] => {
     const { size } = new Set(
       own.flatMap(({ from, to, flow }) =>
-        flow?.verdict === verdict ? [from.id, to.id, flow.dnsNames, serviceText(flow)].join() : [],
+        flow?.verdict === verdict ? [from.id, to.id, namesOf(flow), serviceText(flow)].join() : [],
       ),
     )
     const { tone, sign } = styleOf(verdict)

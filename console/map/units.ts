@@ -1,6 +1,7 @@
 /** The units of the traffic map: services within their applications, domains, and the other kinds of peers. */
 import { getDomain } from 'tldts-icann'
 import type { TopologyView } from '../../api/console-view.ts'
+import { namesOf } from '../../api/inspect-text.ts'
 import type { Connection, ContainerSummary, Peer } from '../../api/inspect-view.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Query } from '../address.ts'
@@ -80,7 +81,9 @@ export function linksOf(
     return (new Set(tasks.map(({ id }) => id)).size === 1 && tasks[0]) || otherUnit(peer, role)
   }
   return connections.flatMap((flow): Link[] => {
-    const { client, server, verdict } = flow
+    const { client, server, verdict, isUnattributed } = flow
+    // The names of the address have their own links.
+    if (isUnattributed) return []
     const to = domainUnit(flow) ?? unitOf(server, 'server')
     const members =
       server.type === 'balancer' && verdict !== 'refused' ? membersOf(server.pool) : []
@@ -91,8 +94,9 @@ export function linksOf(
   })
 }
 
-function domainUnit({ server, protocol, to, dnsNames }: Connection): Unit | undefined {
-  const name = protocol === 'dns' ? to : dnsNames?.toSorted()[0]
+function domainUnit(flow: Connection): Unit | undefined {
+  const { server, protocol, to } = flow
+  const name = protocol === 'dns' ? to : namesOf(flow).toSorted()[0]
   if (server.type !== 'outside' || name === undefined) return undefined
   const domain = getDomain(name, { validateHostname: false }) ?? name
   return { id: `domain:${domain}`, name: domain, kind: 'outside', isDomain: true }

@@ -142,13 +142,46 @@ test('a report counts each rejected SYN as a connection, and omits what no filte
   deny('other', '44.1.0.9', 80)
   const report = await agent.report('job')
   t.deepEqual(formatTraffic(report), [
-    'allowed  a.example.com:80        2 connections (same address as b.example.com)',
-    'allowed  c.example.com:443       2 connections',
+    'allowed  a.example.com:80        2 connections (by lookup; same address as b.example.com)',
+    'allowed  c.example.com:443       2 connections (by lookup)',
     'denied   44.1.0.9 (protocol 47)  1 packet',
     'denied   c.example.com:22        5 connections',
     'denied   host:53/udp             1 packet',
   ])
+  t.deepEqual(report.lines[0]?.dnsNames, ['a.example.com', 'b.example.com'])
   t.is(statusOf(report), 1)
+})
+
+test('a report has the checked connections without a hello, in either order', async (t) => {
+  const { agent, startAgent, connect, hello, leave } = await hostOf(t)
+  const open = (dst: string) => {
+    for (let n = 0; n < 2; n++) connect('job', dst, 443, { isInspected: true })
+  }
+  hello('44.1.0.1', 'unresolved.example.com', 'allowed')
+  open('44.1.0.1')
+  open('44.1.0.3')
+  hello('44.1.0.3', 'c.example.com', 'allowed')
+  const lines = [
+    'allowed  a.example.com:443           1 connection (no data; by lookup; same address as b.example.com)',
+    'allowed  c.example.com:443           3 connections',
+    'allowed  c.example.com:443           1 connection (no data; by lookup)',
+    'allowed  unresolved.example.com:443  3 connections',
+  ]
+  t.deepEqual(formatTraffic(await agent.report('job')), lines)
+  await leave('job')
+  await agent.scope.close()
+  t.deepEqual(formatTraffic(await startAgent().report('job')), lines)
+})
+
+test('a report that has lost server names is incomplete, and invents no silent connections', async (t) => {
+  const { agent, connect, hello } = await hostOf(t)
+  connect('job', '44.1.0.1', 443, { isInspected: true })
+  hello('', '', 'allowed', 0)
+  t.like(await agent.report('job'), {
+    isComplete: false,
+    notes: [{ code: 'too-many' }],
+    lines: [{ destination: '', count: 3 }, undefined],
+  })
 })
 
 test('a report counts inspected connections only by their server names', async (t) => {

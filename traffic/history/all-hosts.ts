@@ -4,16 +4,18 @@ import type { FlowFilter } from '../../api/diagnostics.ts'
 import type { FlowGap, FlowList } from '../../api/inspect-view.ts'
 import { requests } from '../../api/request.ts'
 import type { Core } from '../../core/core.ts'
+import { groupBy } from '../../topology/group-by.ts'
 import { hostNamer } from '../../topology/host-name.ts'
 import { flowSchema } from '../../topology/schema/report.ts'
 import { otherHostsOf } from '../other-hosts.ts'
 import { connectionOf, isMoreDecisive } from './list.ts'
+import { firstLines, repeatsNames } from './server-names.ts'
 
 /** The number of allowed lines, and of denied lines, that a host sends. */
 export const linesMax = 1_000
 
 type List = (filter: FlowFilter) => Promise<FlowList>
-type Line = FlowList['flows'][number]
+type Line = FlowList['flows'][number] & { readonly host: string }
 
 const topic = {
   name: 'flows',
@@ -60,10 +62,9 @@ export function acrossHosts(
 }
 
 function truncate({ flows, gaps = [] }: FlowList): Pick<FlowList, 'flows' | 'gaps'> {
-  const counts = { allowed: 0, denied: 0 }
-  const latest = flows.filter(
-    ({ verdict }) => ++counts[verdict === 'passed' ? 'allowed' : 'denied'] <= linesMax,
-  )
+  const kinds = groupBy(flows, ({ verdict }) => String(verdict === 'passed'))
+  const kept = new Set([...kinds.values()].flatMap((lines) => firstLines(lines, linesMax)))
+  const latest = flows.filter((flow) => kept.has(flow))
   return {
     flows: latest,
     gaps: latest.length < flows.length ? [...gaps, { code: 'truncated' }] : gaps,
@@ -73,7 +74,9 @@ function truncate({ flows, gaps = [] }: FlowList): Pick<FlowList, 'flows' | 'gap
 /** Both hosts of a connection record it. */
 function combine(lines: readonly Line[]): readonly Line[] {
   const chosen = new Map<string, Line>()
+  const isRepeated = repeatsNames(lines)
   for (const line of lines) {
+    if (isRepeated(line, line.host)) continue
     const known = chosen.get(connectionOf(line))
     if (known === undefined || isMoreDecisive(line, known)) chosen.set(connectionOf(line), line)
   }

@@ -16,9 +16,12 @@ export class Gaps {
     this.#clock = clock
   }
 
-  add({ of, reason: code }: Gap, container: string | undefined): void {
+  add({ of, reason }: Gap, container: string | undefined): void {
     // The sensor keeps recording while the worker restarts.
-    if (of === 'denials' || code === 'agent-down') return
+    if (of !== 'denials' && reason !== 'agent-down') this.note(reason, container)
+  }
+
+  note(code: Gap['reason'] | 'too-many-names', container: string | undefined): void {
     const gap = { code, ...(container !== undefined && { container }) }
     const key = JSON.stringify(gap)
     this.#expire()

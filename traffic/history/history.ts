@@ -43,9 +43,15 @@ export interface FlowLine {
   readonly ingressEntry?: string
   /**
    * The names that the client has resolved to `dst`, the most recent first. The packets do not show which of them
-   * it has meant. With the protocol `dns`, this is the name of a denied lookup.
+   * it has meant, except by `serverName`. With the protocol `dns`, this is the name of a denied lookup.
    */
   readonly dnsNames?: string[]
+  /** The TLS server name that the client has sent. */
+  readonly serverName?: string
+  /** The number of connections, if their start was read. */
+  readonly connections?: number
+  /** Set for the packets of such connections that cannot be attributed to one name. See server-names.ts. */
+  readonly isUnattributed?: true
   /** The entries of ingress and egress lists that have allowed the connection, in words. */
   readonly allowedBy?: string
   /** The entries of `allowedBy`. */
@@ -110,8 +116,11 @@ export class FlowHistory {
   }
 
   /** Adds the new packets of a connection, and returns its updated record. */
-  add(flow: FlowLine): FlowLine {
-    const name = nameOf(flow)
+  add(added: FlowLine): FlowLine {
+    const name = nameOf(added)
+    // The first packets of a line belong to a connection, even if it has started earlier.
+    const isUncounted = added.isUnattributed && added.connections === 0 && !this.#flows.has(name)
+    const flow = isUncounted ? { ...added, connections: 1 } : added
     const unsaved = sumOf(this.#unsaved.get(name), flow)
     this.#unsaved.delete(name)
     this.#unsaved.set(name, unsaved)
@@ -157,7 +166,9 @@ export function isAhead({ last }: FlowLine): boolean {
 function sumOf(before: FlowLine | undefined, flow: FlowLine): FlowLine {
   if (before === undefined) return flow
   const last = before.last > flow.last && !isAhead(before) ? before.last : flow.last
-  return { ...flow, first: before.first, last, packets: before.packets + flow.packets }
+  const sum = { ...flow, first: before.first, last, packets: before.packets + flow.packets }
+  if (flow.connections === undefined) return sum
+  return { ...sum, connections: (before.connections ?? 0) + flow.connections }
 }
 
 /** Returns the container whose share a connection uses. Clients without a name share that of their server. */
@@ -172,6 +183,9 @@ function isFlow(value: unknown): value is FlowLine {
 }
 
 /** Returns the key under which repeated connections are combined. */
-function nameOf({ from, to, src, dst, protocol, port, verdict, cause }: FlowLine): string {
-  return [from, to, src, dst, protocol, port, verdict, cause].join('\n')
+function nameOf(flow: FlowLine): string {
+  const { from, to, src, dst, protocol, port, verdict, cause, serverName, isUnattributed } = flow
+  // The name of the server may change when the route of a hello arrives.
+  const server = flow.connections === undefined ? [to] : [serverName, isUnattributed]
+  return [from, ...server, src, dst, protocol, port, verdict, cause].join('\n')
 }

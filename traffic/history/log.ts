@@ -56,7 +56,9 @@ export class FlowLog {
   /** Records further denied packets of a connection. */
   readonly add = (flow: FlowLine, packets: number): void => {
     const nowMs = this.#scope.clock.now()
-    const name = `${flow.from} ${flow.to} ${flow.protocol} ${flow.port} ${flow.cause}`
+    const { last: time, from, to, src, dst, protocol, port, verdict, cause, causeCode } = flow
+    const { dnsNames, serverName } = flow
+    const name = [from, to, protocol, port, cause, serverName].join(' ')
     const logged = this.#logged.peek(name)
     if (logged !== undefined && nowMs - logged.atMs < limits.againMs) {
       logged.packets += packets
@@ -67,10 +69,9 @@ export class FlowLog {
       return
     }
     this.#logged.set(name, { atMs: nowMs, packets: 0 })
-    const { last: time, from, to, src, dst, protocol, port, verdict, cause, causeCode } = flow
     const line = { time, verdict, from, to, src, dst, protocol, port, cause, causeCode }
     const total = packets + (logged?.packets ?? 0)
-    this.#write(`${JSON.stringify({ ...line, dnsNames: flow.dnsNames, packets: total })}\n`)
+    this.#write(`${JSON.stringify({ ...line, dnsNames, serverName, packets: total })}\n`)
   }
 
   #mayWrite(nowMs: number): boolean {

@@ -41,6 +41,7 @@ export function withMergedPeers<Own extends Flow>(flows: readonly Own[]): readon
     if (
       sum === undefined ||
       flow.dnsNames ||
+      flow.serverName ||
       !isPublicAddress(side === 'client' ? flow.from : flow.to)
     ) {
       others.push(flow)

@@ -23,12 +23,14 @@ import {
   describeVerdict,
   type Naming,
   type RouteDescription,
+  withEntryOfName,
 } from '../describe.ts'
 import { PeerNames } from '../peer-name.ts'
 import { Gaps } from './gaps.ts'
 import { FlowHistory, type FlowLine } from './history.ts'
 import { chooseFlows, containersIn } from './list.ts'
 import { asMerged, mergedNote } from './merged.ts'
+import { NameQuota, serverNameFields } from './server-names.ts'
 
 /** The limits of the record. */
 export const limits = {
@@ -59,7 +61,7 @@ export interface TrafficRecordDependencies {
   readonly onDenied: (flow: FlowLine, packets: number) => void
 }
 
-interface Known extends Pick<RouteDescription, 'line' | 'endpoints'> {
+interface Known extends Pick<RouteDescription, 'line' | 'endpoints' | 'entries'> {
   /** The `legOf` of the packets that the host returns to the datapath. */
   readonly laterLegs: readonly string[]
 }
@@ -75,6 +77,7 @@ export class TrafficRecord {
   readonly #known = new LRUCache<number, Known>({ max: trafficLimits.known })
   /** The later legs of recent connections, each with the time of its first leg's last packet. */
   readonly #laterLegs = new LRUCache<string, number>({ max: trafficLimits.known })
+  readonly #nameQuota: NameQuota
   readonly #queue = new KeyedMutex()
   #waiting = 0
   #lostMs = Number.NEGATIVE_INFINITY
@@ -83,6 +86,7 @@ export class TrafficRecord {
     const { stateDir } = dependencies
     this.#scope = scope
     this.gaps = new Gaps(scope.clock)
+    this.#nameQuota = new NameQuota(scope.clock)
     this.#dependencies = dependencies
     this.#allowed = new FlowHistory(scope, {
       name: 'flows-allowed-file',
@@ -173,6 +177,7 @@ export class TrafficRecord {
     const { client, server, port, path, verdict, cause, merged, dnsNames, lastMs } = connection
     const known = path && (await this.#describePath(path, naming))
     if (known !== undefined && isDoctorsFlow(known.line)) return
+    if (!this.#admits(connection)) return
     for (const leg of known?.laterLegs ?? []) this.#laterLegs.set(leg, lastMs)
     // A connection to a published port crosses the datapath twice, and its first leg has the line.
     const firstLegMs = this.#laterLegs.peek(
@@ -185,7 +190,20 @@ export class TrafficRecord {
     if (known !== undefined && verdict === 'observed') line = asObserved(line, await describe())
     // A later connection to the same address can be for another name.
     if (dnsNames.length > 0) line = { ...line, dnsNames: [...dnsNames] }
-    this.#add(merged === undefined ? line : asMerged(line, merged), connection)
+    line = { ...line, ...serverNameFields(connection) }
+    line = withEntryOfName(naming, client.port, line, known?.entries ?? [])
+    // The sensor has the packets of a silent connection.
+    const packets = line.isUnattributed && connection.hello ? 0 : connection.packets
+    this.#add(merged === undefined ? line : asMerged(line, merged), { ...connection, packets })
+  }
+
+  /** Notes a gap if server names that have passed get no line. The line of their address still has their packets. */
+  #admits(connection: Connection): boolean {
+    const { client, server, verdict, hello } = connection
+    const isAggregated = hello !== undefined && server.address === ''
+    const isAdmitted = isAggregated ? verdict !== 'allowed' : this.#nameQuota.admits(connection)
+    if (!isAdmitted) this.gaps.note('too-many-names', this.#dependencies.names.get(client.port))
+    return isAdmitted
   }
 
   async #describePath(
@@ -197,7 +215,7 @@ export class TrafficRecord {
       return known && withCurrentNames(known, naming.names)
     }
     this.#known.delete(id)
-    const { line, endpoints, laterLegs } = await describeRoute(
+    const { line, endpoints, entries, laterLegs } = await describeRoute(
       naming,
       this.#dependencies.trace,
       route,
@@ -205,6 +223,7 @@ export class TrafficRecord {
     const known = {
       line,
       endpoints,
+      entries,
       laterLegs: laterLegs.map(({ port, packet }) =>
         legOf(port, packet.src, packet.dst, packet.dstPort),
       ),

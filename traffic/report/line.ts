@@ -24,12 +24,13 @@ const filterReasons: ReadonlySet<Reason> = new Set([
 
 const proxyAddresses: readonly string[] = [dnsProxyAddress, dnsProxyAddress6]
 
-/** Returns the line of a connection in the run of its client. */
+/** Returns the line of a connection in the run of its client. Without a hello, a checked connection is silent. */
 export function lineOf(
   dependencies: SightingDependencies,
   connection: Connection,
 ): ReportLine | undefined {
-  const { server, protocol: number, port, verdict, hello, connections, packets } = connection
+  const { server, protocol: number, port, verdict, connections, packets } = connection
+  const hello = connection.unattributed ? { name: '', isSilent: true } : connection.hello
   const isTcp = number === protoTcp
   const counted = {
     verdict,
@@ -38,7 +39,7 @@ export function lineOf(
   } as const
   if (counted.count === 0 || !isListed(connection)) return undefined
   if (server.address === '') return { ...counted, destination: '', entries: [] }
-  const sighting = sightingOf(dependencies, connection, 'egress')
+  const sighting = sightingOf(dependencies, { ...connection, hello }, 'egress')
   const { protocol, ports } = sighting
   const entries = entriesFor(dependencies, sighting).map(formatEntry)
   if (hello?.name)

@@ -128,12 +128,7 @@ export class Recorder {
       handle: (report: Report) => void,
     ) => this.#scope.watch({ name: `policy-report-${name}`, source, handle, resync })
     watch('connections', dependencies.stream, ({ connections, gaps }) => {
-      for (const connection of connections)
-        this.#add(
-          connection.client.port,
-          (run) => this.#lineOf(run, connection),
-          () => causeOfConnection(dependencies.recent, connection),
-        )
+      for (const connection of connections) this.#addConnection(connection)
       for (const gap of gaps) this.#addGap(gap)
     })
     watch('queries', dependencies.queries, ({ endpoint, name, verdict, isIncidental }) => {
@@ -149,6 +144,31 @@ export class Recorder {
     )
   }
 
+  #addConnection(connection: Connection): void {
+    const { client, server, port, hello, unattributed, connections } = connection
+    const run = this.#byEndpoint.get(client.port)
+    if (run === undefined) return
+    const key = `${client.port} ${server.address} ${port}`
+    if (unattributed === undefined) {
+      if (hello !== undefined) run.addHellos(key, connections)
+      this.#add(
+        client.port,
+        () => this.#lineOf(run, connection),
+        () => causeOfConnection(this.#dependencies.recent, connection),
+      )
+      return
+    }
+    const line = this.#lineOf(run, connection)
+    if (line === undefined) return
+    run.addOpened(key, this.#withService(run, client.port, line))
+    this.runs.save(run, limits.countMs)
+  }
+
+  #withService(run: Run, endpoint: string, line: ReportLine): ReportLine {
+    const service = isOfJob(run) && this.#dependencies.containerOf(endpoint)?.jobService
+    return { ...line, ...(service && { service }) }
+  }
+
   /** The traffic between the containers of a job has the names of its services, and needs no entry. */
   #lineOf(run: Run, connection: Connection): ReportLine | undefined {
     const { recent, containerOf } = this.#dependencies
@@ -162,15 +182,14 @@ export class Recorder {
 
   #add(
     endpoint: string,
-    describe: (run: Run) => ReportLine | undefined,
+    describe: () => ReportLine | undefined,
     explain?: () => string | undefined,
   ): void {
     const run = this.#byEndpoint.get(endpoint)
-    const described = run && describe(run)
+    const described = run && describe()
     if (run === undefined || described === undefined) return
     const job = jobOfNetwork(run.key)
-    const service = job && this.#dependencies.containerOf(endpoint)?.jobService
-    const line = { ...described, ...(service && { service }) }
+    const line = this.#withService(run, endpoint, described)
     const isNew = run.add(line)
     this.runs.save(run, isNew ? limits.lineMs : limits.countMs)
     if (!isNew || line.verdict !== 'denied') return

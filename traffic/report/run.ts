@@ -1,10 +1,15 @@
 /** The record of one run of a container, from its first network to the loss of its last. */
 import type { ReportLine, RunReport } from '../../api/report.ts'
 import type { Service } from '../../driver/container/record.ts'
+import { parseEntry } from '../../topology/policy/entry.ts'
 import { fieldsOf } from '../../values/fields.ts'
+import { isListable } from '../entries.ts'
 
 /** The number of lines of a run for each verdict, counted separately for lookups and for traffic. */
 export const linesMax = 256
+
+/** The number of addresses and ports of a run whose connections and hellos differ in number. */
+const unbalancedMax = 1_024
 
 const lossTexts = {
   'agent-down': 'the agent was not running during a part of the run',
@@ -37,6 +42,8 @@ export class Run {
   readonly losses = new Set<Loss>()
   readonly #lines = new Map<string, ReportLine>()
   readonly #sizes = new Map<string, number>()
+  /** The checked connections to each destination that have no hello. It is negative while the hellos are ahead. */
+  readonly #unbalanced = new Map<string, { count: number; line: ReportLine | undefined }>()
 
   constructor(key: string, network: string, startedMs: number) {
     this.key = key
@@ -85,13 +92,13 @@ export class Run {
   }
 
   toJSON(): object {
-    return { ...this, losses: [...this.losses], lines: [...this.#lines.values()] }
+    return { ...this, losses: [...this.losses], lines: this.#allLines() }
   }
 
   /** Adds to the count of a line. Returns whether the line is new. */
   add(line: ReportLine): boolean {
-    const { verdict, unit, destination, serverName = '', entries, service = '' } = line
-    const key = JSON.stringify([verdict, unit, destination, serverName, service])
+    const { verdict, unit, destination, entries } = line
+    const key = keyOf(line)
     const before = this.#lines.get(key)
     const group = `${verdict} ${unit === 'lookups'}`
     const size = this.#sizes.get(group) ?? 0
@@ -106,13 +113,45 @@ export class Run {
     return before === undefined
   }
 
+  /** Counts checked connections to the destination `key`. `line` has those for which no hello is added. */
+  addOpened(key: string, line: ReportLine): void {
+    this.#balance(key, line.count, line)
+  }
+
+  /** Counts the connections to the destination `key` that have the line of their hello. */
+  addHellos(key: string, count: number): void {
+    this.#balance(key, -count, this.#unbalanced.get(key)?.line)
+  }
+
+  #balance(key: string, change: number, line: ReportLine | undefined): void {
+    const count = (this.#unbalanced.get(key)?.count ?? 0) + change
+    this.#unbalanced.delete(key)
+    if (count === 0) return
+    if (this.#unbalanced.size < unbalancedMax) this.#unbalanced.set(key, { count, line })
+    else this.losses.add('too-many')
+  }
+
+  /** Includes the connections without a hello, unless a loss may be the reason for that. */
+  #allLines(): ReportLine[] {
+    const lines = new Map(this.#lines)
+    for (const { count, line } of this.losses.size === 0 ? this.#unbalanced.values() : []) {
+      if (line === undefined || count < 0) continue
+      const before = lines.get(keyOf(line))
+      const entries = [...new Set([...(before?.entries ?? []), ...line.entries])]
+      lines.set(keyOf(line), { ...line, entries, count: (before?.count ?? 0) + count })
+    }
+    return [...lines.values()]
+  }
+
   report(): RunReport {
     const rank = ({ verdict, destination }: ReportLine) =>
       2 * verdicts.indexOf(verdict) + Number(destination === '')
-    const lines = [...this.#lines.values()].sort(
-      (a, b) =>
-        rank(a) - rank(b) || a.destination.localeCompare(b.destination, 'en', { numeric: true }),
-    )
+    const lines = this.#allLines()
+      .map(withDnsNames)
+      .sort(
+        (a, b) =>
+          rank(a) - rank(b) || a.destination.localeCompare(b.destination, 'en', { numeric: true }),
+      )
     return {
       container: this.name,
       id: this.container,
@@ -129,6 +168,20 @@ export class Run {
 
 /** The number of entries of a line. The DNS proxy remembers as many names of an address. */
 const entriesMax = 16
+
+function keyOf({ verdict, unit, destination, serverName, service }: ReportLine): string {
+  return JSON.stringify([verdict, unit, destination, serverName, service])
+}
+
+/** The names come from the entries, which the runs of all releases have. */
+function withDnsNames(line: ReportLine): ReportLine {
+  if (line.serverName === 'seen') return line
+  const peers = line.entries.flatMap((entry) =>
+    isListable(entry, 'egress') ? parseEntry(entry, 'egress').peer : [],
+  )
+  const dnsNames = [...new Set(peers.flatMap((peer) => (peer.kind === 'dns' ? peer.name : [])))]
+  return dnsNames.length === 0 ? line : { ...line, dnsNames }
+}
 
 function isText(value: unknown): value is string {
   return typeof value === 'string'
