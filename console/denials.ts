@@ -51,7 +51,10 @@ export function findDenials(
     if (container === undefined || list === undefined) return []
     const added = missingEntries({ topology, containerOf, direction, list }, same)
     const { name, service = name, project } = container
-    const kept = endpoint?.writtenLists?.[direction] ?? list
+    // An entry would have no effect beside the same one with `/tcp`.
+    const kept = (endpoint?.writtenLists?.[direction] ?? list).filter(
+      (entry) => !added.includes(`${entry}/tcp`),
+    )
     return added.length === 0 ? [] : { service, project, direction, kept, added }
   }
   const describe = (flow: Connection) => {

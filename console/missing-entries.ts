@@ -1,9 +1,7 @@
 /** The entries that would allow what a list has denied. The commands use the same conversion. */
 import type { TopologyView } from '../api/console-view.ts'
 import type { Connection, Peer } from '../api/inspect-view.ts'
-import { type Direction, formatEntry, formatPeer, matchesName } from '../topology/policy/entry.ts'
-import { entriesOf as listedEntries } from '../topology/policy/list.ts'
-import { checksPort, currentMeaning } from '../topology/policy/name-check.ts'
+import { type Direction, formatEntry } from '../topology/policy/entry.ts'
 import { entriesOf, listFor, type NamedConnection, type Neighbor } from '../traffic/entries.ts'
 
 type Container = TopologyView['containers'][number]
@@ -37,7 +35,7 @@ export function missingEntries(
 }
 
 function nameConnection(subject: Subject, connection: Connection): NamedConnection | undefined {
-  const { direction, list } = subject
+  const { direction } = subject
   const { client, server, src, dst, port, dnsNames, verdict, causeCode } = connection
   const [name = ''] = dnsNames ?? []
   // No connection follows a denied lookup, so HTTPS is assumed. The name of an SRV record has no server.
@@ -49,13 +47,7 @@ function nameConnection(subject: Subject, connection: Connection): NamedConnecti
   if (protocol === undefined || (protocol !== 'icmp' && port === 0)) return undefined
   const [own, peer, address] =
     direction === 'egress' ? [client, server, dst] : [server, client, src]
-  // If an entry checks the name already, the client has not sent it.
-  const isListed = listedEntries({ [direction]: list }, direction).some(
-    (entry) =>
-      checksPort(entry, currentMeaning, port) &&
-      dnsNames?.some((known) => matchesName(formatPeer(entry.peer), known)),
-  )
-  const serverName = isListed ? '' : name
+  const lacksName = causeCode === 'server-name' && connection.connections !== undefined
   return {
     direction,
     protocol,
@@ -64,7 +56,7 @@ function nameConnection(subject: Subject, connection: Connection): NamedConnecti
     keyword: peer.type === 'host' || peer.type === 'gateway' ? 'host' : undefined,
     neighbor: nameNeighbor(subject, own, peer, address),
     dnsNames: direction === 'egress' ? dnsNames : [],
-    serverName: causeCode === 'server-name' ? serverName : undefined,
+    serverName: connection.serverName ?? (lacksName ? '' : undefined),
   }
 }
 

@@ -115,6 +115,8 @@ test.serial('the policy page has the denials of both lists and of a TLS server n
   await open('policies?filter=front')
   await shows(t, /egress: "api.example.com:443 other.example.net:443"/)
   await shows(t, /denied by both lists.*tls vault:8200"\s+vault:.*ingress: "front:8200"/s)
+  await engine.exec('front', 'timeout', '5', 'wget', '-qO-', 'http://api.example.com:443/')
+  await shows(t, /egress: "api.example.com:443\/tcp"/)
 })
 
 test.serial('no page shows a generated object, and a long name fits a narrow window', async (t) => {
