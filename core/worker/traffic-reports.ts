@@ -36,7 +36,8 @@ export class TrafficReports {
     const needsRoutes = denials.length + serverNames.length > 0
     if (needsRoutes && !isForced) traffic.step()
     const forwarded = traffic.take(isForced || needsRoutes)
-    const losses = [...traffic.takeLosses(), ...tls.names.takeLosses()]
+    for (const port of tls.names.takeLosses()) traffic.noteLoss(port)
+    const losses = traffic.takeLosses()
     if (!isForced && !needsRoutes && forwarded.length + losses.length === 0) return
     this.#send({
       ...this.#origin,

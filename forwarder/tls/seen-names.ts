@@ -1,7 +1,6 @@
 /** The record of the TLS server names that containers have sent. A container chooses them, so it is bounded. */
 import type { FlowKey } from '../../packet/flow-key.ts'
 import { tupleOf } from '../observe/one-way.ts'
-import type { Loss } from '../observe/report.ts'
 
 /** The limits of the record for one container. */
 export const limits = {
@@ -113,10 +112,10 @@ export class SeenNames {
     this.#lost.add(port)
   }
 
-  /** Returns and clears those losses. */
-  takeLosses(): readonly Loss[] {
+  /** Returns and clears those ports. */
+  takeLosses(): readonly string[] {
     if (this.#lost.size === 0) return none
-    const losses = [...this.#lost].map((port): Loss => ({ port, of: 'sent' }))
+    const losses = [...this.#lost]
     this.#lost.clear()
     return losses
   }

@@ -36,8 +36,8 @@ function open(policy: Policy, options = {}, settings = {}) {
 testServerNames(test, () => memoryWorld(new MemoryDatapath({ guard: true })))
 
 for (const family of ['ip', 'ip6'] as const)
-  test(`an entry without /tls needs no agent beside connections that were read (${family})`, async (t) => {
-    const site = await open({ egress: ['a.example:443/tls', 'b.example:443'] })
+  test(`an unchecked entry needs no agent beside connections that were read (${family})`, async (t) => {
+    const site = await open({ egress: ['a.example:443/tls', 'b.example:443/tcp'] })
     const link = (port: number) => new TlsLink(site, family, port)
     const resolve = (isMember: boolean) =>
       site.setResolved(hostile, 'b.example', [serverAt[family]], isMember)
@@ -63,8 +63,8 @@ for (const family of ['ip', 'ip6'] as const)
     )
   })
 
-test('the first connection with /tls leaves the flows of other servers in place', async (t) => {
-  const site = await open({ egress: ['a.example:443/tls', 'b.example:443'] })
+test('the first checked connection leaves the flows of other servers in place', async (t) => {
+  const site = await open({ egress: ['a.example:443/tls', 'b.example:443/tcp'] })
   site.setResolved(hostile, 'b.example', [serverAt.ip6], false)
   const plain = new TlsLink(site)
   t.true(plain.open(second) && new TlsLink(site, 'ip6').open(first))

@@ -19,7 +19,7 @@ import { isReset, openSite } from './server-names.ts'
 import { hostile } from './suite.ts'
 import { serverAt, TlsLink } from './tls-link.ts'
 
-const policy = { egress: ['a.example:443/tls', '*.w.example:443/tls'] }
+const policy = { egress: ['a.example:443', '*.w.example:443/tls'] }
 const isListed = (name: string) => /^(a|([\w-]+\.)+w)\.example\.?$/i.test(name)
 const segmentMax = 1_200
 /** A segment with this TTL passes the host, but does not reach the server. */

@@ -12,7 +12,7 @@ import { serverAt, TlsLink } from './tls-link.ts'
 
 /** The hellos of two sites on one server, and a list that allows both. */
 export const [first, second] = [hello('a.example'), hello('b.example')]
-export const both = { egress: ['a.example:443/tls', 'b.example:443/tls'] }
+export const both = { egress: ['a.example:443', 'b.example:443'] }
 
 /** Opens a site whose container has resolved both names and their wildcard. */
 export async function openSite(
@@ -76,7 +76,7 @@ function testVerified(test: TestFn, open: Open): void {
       test.serial(
         `a verified connection needs no agent, but its ports do not serve another (${variant})`,
         async (t) => {
-          const link = new TlsLink(await open({ egress: ['*.example:443/tls'], ingress }), family)
+          const link = new TlsLink(await open({ egress: ['*.example:443'], ingress }), family)
           t.true(link.open(first))
           link.hasAgent = false
           t.true(link.write(first.length, [1, 2, 3]))
@@ -95,7 +95,7 @@ function testVerified(test: TestFn, open: Open): void {
           const site = await open({ ...both, ingress })
           const [kept, ended] = [new TlsLink(site, family, 1_001), new TlsLink(site, family, 1_002)]
           t.true(kept.open(first) && ended.open(second))
-          await setList(site, ['a.example:443/tls'])
+          await setList(site, ['a.example:443'])
           t.true(kept.acknowledge(first.length) && kept.write(first.length, [1]))
           t.false(ended.write(second.length, [1]))
           t.true(ended.atClient.some(isReset))
@@ -109,7 +109,7 @@ function testEdits(test: TestFn, open: Open): void {
     const site = await open(both)
     const link = new TlsLink(site)
     t.true(link.open(first) && link.write(first.length, [1]))
-    await setList(site, ['*.example:443/tls'])
+    await setList(site, ['*.example:443'])
     t.true(link.write(first.length + 1, [2]) && link.acknowledge(first.length + 2))
     link.hasAgent = false
     t.true(link.write(first.length + 2, [3]))
@@ -119,7 +119,7 @@ function testEdits(test: TestFn, open: Open): void {
     const site = await open({ ...both, ingress: [] })
     const link = new TlsLink(site)
     t.true(link.open(second) && link.write(second.length, [1]))
-    await setList(site, ['a.example:443/tls'])
+    await setList(site, ['a.example:443'])
     link.fromServer({
       flags: tcpAck,
       sequence: 901,
@@ -133,10 +133,10 @@ function testEdits(test: TestFn, open: Open): void {
   test.serial(
     'a connection that was not checked ends when its entry begins to check',
     async (t) => {
-      const site = await open({ egress: ['203.0.113.5:443'] })
+      const site = await open({ egress: ['b.example:443/tcp'] })
       const link = new TlsLink(site)
       t.true(link.open(second))
-      await setList(site, ['a.example:443/tls'])
+      await setList(site, ['a.example:443'])
       t.false(link.write(second.length, first))
       t.true(link.atClient.some(isReset))
     },
@@ -155,7 +155,7 @@ function testEdits(test: TestFn, open: Open): void {
 
 function testDenied(test: TestFn, open: Open): void {
   test.serial('a denied name resets both ends, and is recorded', async (t) => {
-    const site = await open({ egress: ['a.example:443/tls'] })
+    const site = await open({ egress: ['a.example:443'] })
     for (const [at, bytes] of [second, [...Buffer.from('SSH-2.0')]].entries()) {
       const link = new TlsLink(site, 'ip', 1_000 + at)
       t.false(link.open(bytes))
@@ -173,7 +173,7 @@ function testDenied(test: TestFn, open: Open): void {
   })
 
   test.serial('a connection that an unchecked entry allows is not read', async (t) => {
-    const site = await open({ egress: ['a.example:443/tls', '203.0.113.5:443'] })
+    const site = await open({ egress: ['a.example:443', 'b.example:443/tcp'] })
     t.true(new TlsLink(site).open([...Buffer.from('SSH-2.0')]))
     t.deepEqual(seen(site), [])
   })
@@ -206,7 +206,7 @@ function testOpenings(test: TestFn, open: Open): void {
   test.serial(
     'a late SYN-ACK does not let other bytes continue the start of a hello',
     async (t) => {
-      const link = new TlsLink(await open({ egress: ['a.example:443/tls'] }))
+      const link = new TlsLink(await open({ egress: ['a.example:443'] }))
       const cut = Buffer.from(first).indexOf('a.example') + 1
       t.true(link.connect() && link.write(0, second.slice(0, cut)))
       link.fromClient({ flags: tcpSyn, sequence: 7 })

@@ -98,7 +98,7 @@ for (const family of ['ip', 'ip6'] as const)
   test.serial(
     `an allowed hello needs no upcall and no flow, wherever it is cut (${family})`,
     async (t) => {
-      const site = await openSite(restore(), { egress: ['a.example:443/tls'] })
+      const site = await openSite(restore(), { egress: ['a.example:443'] })
       const [allowed, denied] = [nameLast('A.example.'), nameLast('b.example')]
       const isEdge = (at: number) => at < 64 || at > allowed.length - 32
       const cuts = [...allowed.keys()].filter((at) => at > 0 && (isEdge(at) || at % 97 === 0))
@@ -116,7 +116,7 @@ for (const family of ['ip', 'ip6'] as const)
 test.serial(
   'a wildcard matches whole labels of valid names, and the record has each name',
   async (t) => {
-    const site = await openSite(restore(), { egress: ['*.example:443/tls'] })
+    const site = await openSite(restore(), { egress: ['*.example:443'] })
     const longest = nameOfSize(251)
     const allowed = ['a.example', 'b_-9.c.EXAMPLE', longest]
     const denied = [
@@ -136,7 +136,7 @@ test.serial(
 
 test.serial('one address can have 2,000 names', async (t) => {
   const names = Array.from({ length: 2_000 }, (_, at) => `site${at}.example`)
-  const site = await openSite(restore(), { egress: names.map((name) => `${name}:443/tls`) })
+  const site = await openSite(restore(), { egress: names.map((name) => `${name}:443`) })
   for (const name of names.slice(1)) site.setResolved(hostile, name, [serverAt.ip])
   const passes = [0, 1, 1_999].map((at) =>
     send(withoutAgent(site, 'ip', 1_000 + at), hello(names[at] ?? '')),
@@ -147,7 +147,7 @@ test.serial('one address can have 2,000 names', async (t) => {
 test.serial(
   'the agent continues an unusual hello, and the kernel protects and verifies it',
   async (t) => {
-    const site = await openSite(restore(), { egress: ['*.example:443/tls'] })
+    const site = await openSite(restore(), { egress: ['*.example:443'] })
     const longName = nameOfSize(253)
     const unusual = [
       records(helloMessage(padding(100), serverNames('a.example')), 50),
@@ -190,10 +190,10 @@ test.serial('the next agent finds the names, the open hellos and the record', as
 })
 
 test.serial('the kernel takes over the connections that an agent has verified alone', async (t) => {
-  const site = await openSite(restore(), { egress: ['203.0.113.5:443'] })
+  const site = await openSite(restore(), { egress: ['b.example:443/tcp'] })
   const links = [1_000, 1_001, 1_002].map((port) => new TlsLink(site, 'ip', port))
   t.true(links.every((link) => link.open(first)))
-  await setList(site, ['*.example:443/tls'])
+  await setList(site, ['*.example:443'])
   const idOf = (port: number) =>
     `${parseIp(hostile.ip)},${parseIp(serverAt.ip)},${443 * 65_536 + port}`
   site.forwarder.tls.restore([
@@ -233,11 +233,11 @@ test.serial('the hellos of a container are limited, and abandoned ones make room
 })
 
 test.serial('the record of a container is limited, and its loss is reported', async (t) => {
-  const site = await openSite(restore(), { egress: ['*.example:443/tls'] })
+  const site = await openSite(restore(), { egress: ['*.example:443'] })
   for (let at = 0; at <= zoneLimits.records; at++)
     if (!send(withoutAgent(site, 'ip', 1_000 + at), hello(`n${at}.example`))) t.fail(`name ${at}`)
   t.is(seen(site).length, zoneLimits.records)
-  t.deepEqual(site.forwarder.tls.names.takeLosses(), [{ port: hostile.id, of: 'sent' }])
+  t.deepEqual(site.forwarder.tls.names.takeLosses(), [hostile.id])
   t.true(send(withoutAgent(site, 'ip', 999), first))
   t.deepEqual(seen(site), ['allowed a.example'])
 })
