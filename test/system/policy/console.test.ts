@@ -60,7 +60,7 @@ test.serial(
     await open('flows?filter=api.example.com')
     await shows(
       t,
-      /api.example.com\s+44.1.0.1\s+tcp 80\s+allowed\s+by egress entry "api.example.com:80"/,
+      /api.example.com\s+44.1.0.1, by lookup\s+tcp 80\s+allowed\s+by egress entry "api.example.com:80"/,
     )
     await shows(t, /api.example.com\s+44.1.0.1\s+tcp 81\s+✕ denied\s+not in its egress list/)
     await open('flows?filter=secret&verdict=denied')
@@ -114,7 +114,7 @@ test.serial('the policy page has the denials of both lists and of a TLS server n
   await engine.run('nsenter', '-t', await engine.pidOf('front'), '-n', ...hello.split(' '))
   await open('policies?filter=front')
   await shows(t, /egress: "api.example.com:443 other.example.net:443"/)
-  await shows(t, /denied by both lists.*tls vault:8200"\s+vault:.*ingress: "front:8200"/s)
+  await shows(t, /denied by both lists.*443 vault:8200"\s+vault:.*ingress: "front:8200"/s)
   await engine.exec('front', 'timeout', '5', 'wget', '-qO-', 'http://api.example.com:443/')
   await shows(t, /egress: "api.example.com:443\/tcp"/)
 })
