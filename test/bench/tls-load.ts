@@ -1,46 +1,71 @@
 /**
- * `tls-load CERTIFICATE NAME ADDRESS [PROXY]` makes TLS connections for a second, with one request each, and prints their
- * rate. curl would spend most of its time on a new OpenSSL context for each connection.
+ * A load generator for the start of HTTPS connections, without the cryptography that would hide the network's cost. The
+ * client sends the recorded hello of Node.js, receives 100 bytes, and sends 80.
+ *
+ *     node tls-load.js ask ADDRESS PORT COUNT      open COUNT connections in sequence and print their rate, or fail
+ *     node tls-load.js answer ADDRESS PORT         serve connections until terminated
  */
-import assert from 'node:assert/strict'
-import { once } from 'node:events'
-import { readFileSync } from 'node:fs'
-import { connect as connectTcp, type Socket } from 'node:net'
-import { connect, createSecureContext } from 'node:tls'
+import koffi from 'koffi'
+import { arena, bind, check, close, read, socket, write } from '../../datapath/linux/syscall.ts'
+import { parseIp } from '../../packet/address.ts'
+import { recordedHellos } from '../isolation/recorded-hellos.ts'
+import { socketAddress } from './socket-address.ts'
 
-const atOnce = 8
-const warmUpMs = 300
-const measuredMs = 1_000
+const [afInet, sockStream] = [2, 1]
+const [replyBytes, finishedBytes] = [100, 80]
+const libc = koffi.load(null)
+const connect = libc.func('int connect(int, const uint8_t *, unsigned int)')
+const listen = libc.func('int listen(int, int)')
+const accept = libc.func('int accept(int, uintptr_t, uintptr_t)')
 
-const [certificate = '', servername = '', address = '', proxy] = process.argv.slice(2)
-const secureContext = createSecureContext({ ca: readFileSync(certificate) })
+const hello = recordedHellos.node
+const sent = arena(4096)
+const received = arena(4096).address
+for (const [at, byte] of hello.entries()) sent.view.setUint8(at, byte)
 
-async function open(): Promise<Socket> {
-  const [host, port = 443] = (proxy ?? address).split(':')
-  const socket = connectTcp({ host, port: Number(port), noDelay: true })
-  await once(socket, 'connect')
-  if (proxy === undefined) return socket
-  socket.write(`CONNECT ${servername}:443 HTTP/1.1\r\nHost: ${servername}:443\r\n\r\n`)
-  assert.match(String(await once(socket, 'data')), /^HTTP\/1\.1 200 /)
-  return socket
+/** The C library returns -1 and sets errno, whereas a system call returns the error. */
+function checkLibc(call: string, result: number): number {
+  return result < 0 ? check(call, -koffi.errno()) : result
 }
 
-async function request(): Promise<void> {
-  const socket = connect({ socket: await open(), servername, secureContext })
-  socket.write(`GET / HTTP/1.1\r\nHost: ${servername}\r\n\r\n`)
-  assert.match(String(await once(socket, 'data')), /^HTTP\/1\.1 200 /)
-  await once(socket.resume(), 'close')
+/** Returns false if the connection has ended earlier. */
+function receive(fd: number, bytes: number): boolean {
+  for (let left = bytes; left > 0; ) {
+    const length = read(fd, received, left)
+    if (length <= 0) return false
+    left -= length
+  }
+  return true
 }
 
-const startMs = performance.now() + warmUpMs
-let count = 0
-await Promise.all(
-  Array.from({ length: atOnce }, async () => {
-    for (;;) {
-      await request()
-      if (performance.now() > startMs + measuredMs) return
-      if (performance.now() > startMs) count++
-    }
-  }),
-)
-console.log((count * 1000) / measuredMs)
+function ask(target: Uint8Array, count: number): number {
+  const startMs = performance.now()
+  for (let left = count; left > 0; left--) {
+    const fd = check('socket', socket(afInet, sockStream, 0))
+    checkLibc('connect', connect(fd, target, 16))
+    check('write', write(fd, sent.address, hello.length))
+    if (!receive(fd, replyBytes)) throw new Error('no answer')
+    check('write', write(fd, sent.address, finishedBytes))
+    // The server closes first, so that the client's port does not enter TIME_WAIT.
+    receive(fd, 1)
+    close(fd)
+  }
+  return (count * 1000) / (performance.now() - startMs)
+}
+
+function answer(own: Uint8Array): never {
+  const listener = check('socket', socket(afInet, sockStream, 0))
+  check('bind', bind(listener, own))
+  checkLibc('listen', listen(listener, 1024))
+  for (;;) {
+    const fd = checkLibc('accept', accept(listener, 0, 0))
+    if (receive(fd, hello.length) && write(fd, sent.address, replyBytes) > 0)
+      receive(fd, finishedBytes)
+    close(fd)
+  }
+}
+
+const [mode, ip = '', port, count] = process.argv.slice(2)
+const address = socketAddress(parseIp(ip) ?? 0, Number(port))
+if (mode === 'ask') console.log(ask(address, Number(count)))
+if (mode === 'answer') answer(address)

@@ -1,20 +1,24 @@
 /**
- * The cost of entries with `/tls`. The clients make full TLS 1.3 handshakes with nginx outside the machine. Squid runs on
- * the host with an allow list, and its client is on Docker's bridge.
+ * The cost of the check of the server name. The servers are outside the machine: tls-load.ts for new connections, and
+ * nginx for a download. Another nginx runs on the host with an allow list, and its client is on Docker's bridge.
  */
 import { mkdirSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
+import { recordedName } from '../isolation/recorded-hellos.ts'
 import { lookUp, MockUpstream, setResolvers } from '../lab/dns-upstream.ts'
 import { Engine, outsideAddress } from '../lab/engine.ts'
 import { waitFor } from '../wait.ts'
 import { client, compare, type Measure, type Pair, row } from './docker.ts'
 import type { Row } from './row.ts'
 
-const site = 'api.example.com'
-const address = '44.1.0.1'
-const squid = '10.3.0.1:3128'
+const site = recordedName
+const [address, downloadAddress] = ['44.1.0.1', '44.1.0.2']
+const proxyAddress = '10.3.0.1'
+/** The connections of one round. */
+const count = 2_000
+const load = new URL('tls-load.js', import.meta.url).pathname
 const largeBytes = 1 << 29
 const dir = join(tmpdir(), `midonet-bench-tls-${process.pid}`)
 const certificate = join(dir, 'certificate')
@@ -22,25 +26,39 @@ const certificate = join(dir, 'certificate')
 /** Measures the rows of `tls`. */
 export async function benchTls(): Promise<Row[]> {
   const engine = await Engine.start([], {}, (engine) => setResolvers(engine, outsideAddress))
-  const upstream = new MockUpstream({ [site]: [address] })
+  const upstream = new MockUpstream({ [site]: [address, downloadAddress] })
   mkdirSync(dir)
   try {
     await upstream.listen(outsideAddress, 53, await engine.namespaceOf('outside'))
-    await engine.outside('ip', 'address', 'add', `${address}/32`, 'dev', 'lo')
+    for (const added of [address, downloadAddress])
+      await engine.outside('ip', 'address', 'add', added, 'dev', 'lo')
     const create = ['network', 'create', '--driver']
     await engine.mustDocker(...create, 'midonet', '--subnet', '10.1.0.0/24', 'net')
     await engine.mustDocker(...create, 'bridge', '--subnet', '10.3.0.0/24', 'plain')
     await startServers(engine)
-    const checked = await start(engine, 'checked', 'net', `${site}:443/tls`)
-    const unchecked = await start(engine, 'unchecked', 'net', `${site}:443`)
+    const checked = await start(engine, 'checked', 'net', `${site}:443`)
+    const unchecked = await start(engine, 'unchecked', 'net', `${site}:443/tcp`)
+    const beside = await start(engine, 'beside', 'net', `${site}:443/tcp other.example.net:443`)
     const open = await start(engine, 'open', 'net')
-    const proxied = await start(engine, 'squid', 'plain')
-    await waitFor('Squid and nginx', () => curl(engine, proxied, '/').catch(String), /^200 /)
-    const rates = await compare(newConnections(engine), [checked, unchecked, proxied])
+    const proxied = { ...(await start(engine, 'proxied', 'plain')), address: proxyAddress }
+    await waitFor('the proxy', () => connect(engine, proxied, 1).catch(String), /^\d/)
+    await waitFor('nginx', () => curl(engine, open, '/').catch(String), /^200 /)
+    const measure: Measure = async (pair) => Number(await connect(engine, pair, count))
+    const rates = await compare(measure, [checked, unchecked, beside, proxied])
+    const upcalls = await countUpcalls(engine, checked)
     const speeds = await compare(download(engine), [checked, open])
     return [
-      row('conn-tls', '1/s', rates, checked, unchecked, 0.6),
-      row('conn-tls-squid', '1/s', rates, checked, proxied, 1),
+      {
+        name: 'conn-tls-upcalls',
+        unit: 'of 10000',
+        ours: upcalls,
+        peer: null,
+        goal: 10,
+        better: 'lower',
+      },
+      row('conn-tls', '1/s', rates, checked, unchecked, 0.85),
+      row('conn-tls-nginx', '1/s', rates, checked, proxied, 1.6),
+      row('conn-tls-beside', '1/s', rates, beside, unchecked, 0.95),
       row('tls-stream', 'Gbit/s', speeds, checked, open, 0.95),
     ]
   } finally {
@@ -73,49 +91,47 @@ async function startServers(engine: Engine): Promise<void> {
 http {
   access_log off;
   server {
-    listen ${address}:443 ssl; root ${dir}; keepalive_timeout 0; location = / { return 200 ok; }
+    listen ${downloadAddress}:443 ssl; root ${dir}; keepalive_timeout 0; location = / { return 200 ok; }
     ssl_protocols TLSv1.3; ssl_session_tickets off; ssl_certificate ${certificate}; ssl_certificate_key ${key};
   }
 }`
-  const proxy = `http_port ${squid}
-acl listed dstdomain -n ${site}
-acl https port 443
-http_access allow CONNECT listed https
-http_access deny all
-access_log none
-cache_log /dev/null
-pid_filename none
-pinger_enable off
-visible_hostname proxy
-dns_nameservers ${outsideAddress}
-`
+  const proxy = `load_module /usr/lib/nginx/modules/ngx_stream_module.so;
+daemon off; master_process off; pid ${dir}/proxy.pid; events {}
+stream {
+  map $ssl_preread_server_name $target { ${site} ${address}:443; }
+  server { listen ${proxyAddress}:443; ssl_preread on; proxy_pass $target; }
+}`
   writeFileSync(join(dir, 'nginx.conf'), nginx)
-  writeFileSync(join(dir, 'squid.conf'), proxy)
+  writeFileSync(join(dir, 'proxy.conf'), proxy)
   const outside = ['ip', 'netns', 'exec', 'outside'] as const
+  engine.spawn(...outside, process.execPath, load, 'answer', address, '443')
   engine.spawn(...outside, 'nginx', '-e', 'stderr', '-c', join(dir, 'nginx.conf'))
-  engine.spawn('squid', '-N', '-f', join(dir, 'squid.conf'))
+  engine.spawn('nginx', '-e', 'stderr', '-c', join(dir, 'proxy.conf'))
+}
+
+/** Opens some connections, and returns their rate. */
+function connect(engine: Engine, pair: Pair, connections: number): Promise<string> {
+  const words = [load, 'ask', pair.address, '443', String(connections)]
+  return client(engine, pair, process.execPath, ...words)
+}
+
+async function countUpcalls(engine: Engine, pair: Pair): Promise<number> {
+  const upcalls = async () => Number(/upcalls:(\d+)/.exec(await engine.dpctl('show'))?.[1])
+  const before = await upcalls()
+  await connect(engine, pair, 10_000)
+  return (await upcalls()) - before
 }
 
 /** Returns the status of the response, and its speed in bytes per second. */
 function curl(engine: Engine, pair: Pair, path: string): Promise<string> {
-  const route = pair.name === 'squid' ? ['--proxy', squid] : ['--resolve', `${site}:443:${address}`]
   return client(
     engine,
     pair,
-    ...['curl', '--silent', '--show-error', '--fail', '--noproxy', '', ...route],
-    ...['--cacert', certificate, '--capath', dir],
-    ...(pair.name === 'squid' ? [] : ['--proxy', '']),
+    ...['curl', '--silent', '--show-error', '--fail', '--proxy', ''],
+    ...['--resolve', `${site}:443:${downloadAddress}`, '--cacert', certificate, '--capath', dir],
     ...['--output', '/dev/null', '--write-out', '%{http_code} %{speed_download}\n'],
     `https://${site}${path}`,
   )
-}
-
-function newConnections(engine: Engine): Measure {
-  const program = new URL('tls-load.js', import.meta.url).pathname
-  return async (pair) => {
-    const words = [program, certificate, site, address, ...(pair.name === 'squid' ? [squid] : [])]
-    return Number(await client(engine, pair, process.execPath, ...words))
-  }
 }
 
 function download(engine: Engine): Measure {

@@ -43,7 +43,7 @@ export const packageSets = {
   'arm64-emulator': ['qemu-user-static'],
   'arm64-machine': ['qemu-system-arm'],
   gvisor: ['runsc'],
-  'proxy-packages': ['curl', 'nginx-light', 'openssl', 'squid'],
+  'proxy-packages': ['curl', 'libnginx-mod-stream', 'nginx-light', 'openssl'],
   ipvs: ['ipvsadm'],
   // Unlike redis-server, this package starts no service.
   redis: ['redis-tools'],
