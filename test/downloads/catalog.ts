@@ -72,6 +72,14 @@ const tempestPackages = ['python3-tempest', 'neutron-tempest-plugin', 'python3-p
  * after the installation, so a program must not depend on its prefix.
  */
 export const condaPackages = {
+  'conda-clients': [
+    'curl=8.23.0',
+    'go-nocgo=1.26.3',
+    'nodejs=26.10.0',
+    'openjdk=25.0.2',
+    'openssl=3.6.5',
+    'python=3.15.1',
+  ],
   'conda-compose': ['docker-compose=5.5.1'],
   'conda-nomad': ['nomad=1.11.3'],
   'conda-traefik': ['traefik=3.7.1'],

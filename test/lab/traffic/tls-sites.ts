@@ -21,7 +21,7 @@ export interface SeenRequest {
   readonly port: number
 }
 
-/** The sites. All serve the files in `root`, and a page with their own name at `/`. */
+/** The sites. All serve the files in `root`, and a page with their own name at `/`. The query `close` ends a connection. */
 export class TlsSites {
   /** The server names of all ClientHellos, whether or not a request has followed. */
   readonly hellos: string[] = []
@@ -35,7 +35,7 @@ export class TlsSites {
 
   constructor(names: readonly string[]) {
     mkdirSync(this.root)
-    this.#issue('ca', [])
+    this.#issue('ca', ['-addext', 'keyUsage=keyCertSign'])
     for (const name of names) {
       this.#issue(name, [
         ...['-CA', 'ca.crt', '-CAkey', 'ca.key'],
@@ -84,7 +84,8 @@ export class TlsSites {
   #serve({ socket, url = '/' }: IncomingMessage, response: ServerResponse): void {
     const { servername, localAddress: address = '', localPort: port = 0 } = socket as TLSSocket
     const site = String(servername)
-    const { pathname: path } = new URL(url, 'https://site')
+    const { pathname: path, searchParams } = new URL(url, 'https://site')
+    if (searchParams.has('close')) response.setHeader('connection', 'close')
     this.requests.push({ site, path, address, port })
     if (path === '/' || path.endsWith('.html')) response.setHeader('content-type', 'text/html')
     if (path === '/') response.end(`<p>Page of ${site}</p>\n`)

@@ -55,6 +55,11 @@ export const jobs: readonly Job[] = [
   { ...closed, shards: ['faults'] },
   { ...dns, shards: ['default', 'faults'] },
   { ...tls, shards: ['default', 'faults'] },
+  {
+    files: ['system/policy/tls-clients'],
+    shards: ['versions'],
+    needs: ['client-packages', 'conda-clients'],
+  },
   { ...closed, shards: ['optional'], ...against('docker', 'sid') },
   { ...names, shards: ['faults'] },
   { ...names, shards: ['optional'], ...against('docker', 'sid') },

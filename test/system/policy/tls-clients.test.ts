@@ -105,30 +105,35 @@ const cases = [
 ] as const
 
 for (const { container, at, hasLoss } of cases)
-  test.serial(`each ${container} hello to ${at} passes${hasLoss ? ', with loss' : ''}`, async (t) => {
-    await start()
-    // The first connection resolves the neighbors.
-    t.regex(await run('curl', container, at, nameOf('curl'), 1), /Page of/)
-    const lost = hasLoss ? await loseSome(t) : undefined
-    const before = await upcalls()
-    await Promise.all(
-      clients.map(async (client) => {
-        const output = await run(client, container, at, nameOf(client), count)
-        t.is(output.split(`Page of ${nameOf(client)}`).length - 1, count, `${client}: ${output}`)
-      }),
-    )
-    // Neighbors may be probed meanwhile. One upcall for each connection of a single client would reach this number.
-    const caused = (await upcalls()) - before
-    t.true(caused < count, `${caused} upcalls`)
-    for (const packets of (await lost?.()) ?? []) t.true(packets > 0)
-    const report = await engine.ask<RunReport>(`/policy/report?container=${container}`)
-    t.like(report, { isComplete: true, hasDenials: false })
-    for (const name of names) {
-      const { count: recorded = 0 } =
-        report.lines.find((line) => line.destination === `${name}:443` && line.serverName === 'seen') ?? {}
-      t.true(recorded >= count, `${name} has ${recorded} connections`)
-    }
-  })
+  test.serial(
+    `each ${container} hello to ${at} passes${hasLoss ? ', with loss' : ''}`,
+    async (t) => {
+      await start()
+      // The first connection resolves the neighbors.
+      t.regex(await run('curl', container, at, nameOf('curl'), 1), /Page of/)
+      const lost = hasLoss ? await loseSome(t) : undefined
+      const before = await upcalls()
+      await Promise.all(
+        clients.map(async (client) => {
+          const output = await run(client, container, at, nameOf(client), count)
+          t.is(output.split(`Page of ${nameOf(client)}`).length - 1, count, `${client}: ${output}`)
+        }),
+      )
+      const caused = (await upcalls()) - before
+      for (const packets of (await lost?.()) ?? []) t.true(packets > 0)
+      const report = await engine.ask<RunReport>(`/policy/report?container=${container}`)
+      t.like(report, { isComplete: true, hasDenials: false })
+      for (const name of names) {
+        const { count: recorded = 0 } =
+          report.lines.find(
+            (line) => line.destination === `${name}:443` && line.serverName === 'seen',
+          ) ?? {}
+        t.true(recorded >= count, `${name} has ${recorded} connections`)
+      }
+      // Neighbors may be probed meanwhile. One upcall for each connection of a single client would reach this number.
+      t.true(caused < count, `${caused} upcalls`)
+    },
+  )
 
 for (const { container, at } of cases.slice(0, 2))
   test.serial(`each ${container} hello for another site at ${at} is reset`, async (t) => {

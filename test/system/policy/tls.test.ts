@@ -1,26 +1,34 @@
-/** Entries with `/tls` on a Docker Engine, with the kernel's TCP and OpenSSL at both ends, and two sites on one address. */
+/** The check of the server name on a Docker Engine, with the kernel's TCP and OpenSSL at both ends, and sites on one address. */
 import { once } from 'node:events'
 import { createServer, Socket } from 'node:net'
 import { Duplex } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { connect, type TLSSocket } from 'node:tls'
 import test from 'ava'
+import type { FlowList } from '../../../api/inspect-view.ts'
 import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
-import { lookUp, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
+import { hello } from '../../isolation/client-hello.ts'
+import { lookUp, MockUpstream } from '../../lab/dns-upstream.ts'
 import { proxyDns, withPolicy } from '../../lab/docker/policy.ts'
-import { Engine, outsideAddress } from '../../lab/engine.ts'
+import { siteAddresses, startSiteEngine } from '../../lab/docker/site-engine.ts'
+import type { Engine } from '../../lab/engine.ts'
 import { bindSocket } from '../../lab/traffic/sockets.ts'
 import { TlsSites } from '../../lab/traffic/tls-sites.ts'
 import { eventually } from '../../wait.ts'
 
 const [listed, other] = ['listed.example.com', 'other.example.net']
-const [address, address6] = ['44.1.0.1', '2001:db8:44::1']
+/** The container never looks this name up. */
+const sibling = 'sibling.example.com'
+const [address, address6] = siteAddresses
+const isEbpf = process.env.MIDONET_DATAPATH !== 'ovs'
 const upstream = new MockUpstream({ [listed]: [address, address6], [other]: [address] })
-const sites = new TlsSites([listed, other])
+const sites = new TlsSites([listed, sibling, other])
 const opened: Socket[] = []
 let engine: Engine
+/** The number of containers so far. Each has its own addresses, and so its own lines in the history. */
+let containers = 0
 
 test.after.always(async () => {
   for (const server of [upstream, sites]) server.close()
@@ -28,21 +36,7 @@ test.after.always(async () => {
 })
 
 const start = fixture(async () => {
-  engine = await Engine.start([], {}, async (engine) => {
-    await setResolvers(engine, outsideAddress)
-    await engine.run('ip', 'address', 'add', '2001:db8::1/64', 'dev', 'eth0', 'nodad')
-    await engine.outside('ip', 'address', 'add', '2001:db8::2/64', 'dev', 'eth0', 'nodad')
-    await engine.run('ip', '-6', 'route', 'replace', 'default', 'via', '2001:db8::2')
-    await engine.outside('ip', '-6', 'route', 'replace', 'default', 'via', '2001:db8::1')
-  })
-  const outside = await engine.namespaceOf('outside')
-  for (const added of [address, address6]) {
-    await engine.outside('ip', 'address', 'add', added, 'dev', 'lo')
-    await sites.listen(outside, added)
-  }
-  await upstream.listen(outsideAddress, 53, outside)
-  const subnets = ['--subnet', '10.1.0.0/24', '--ipv6', '--subnet', 'fd00:1::/64']
-  await engine.mustDocker('network', 'create', '-d', 'midonet', ...subnets, 'net')
+  engine = await startSiteEngine(upstream, sites)
 })
 
 test.afterEach.always(async (t) => {
@@ -55,7 +49,9 @@ test.afterEach.always(async (t) => {
 /** Starts the container, which has looked up the listed name. */
 async function container(attachment: string) {
   await start()
-  await engine.sleeper('app', attachment, ...proxyDns)
+  const host = 10 + ++containers
+  const addresses = `ip=10.1.0.${host},ip6=fd00:1::${host}`
+  await engine.sleeper('app', `${attachment},${addresses}`, ...proxyDns)
   const namespace = await engine.namespaceOf('app')
   for (const type of ['A', 'AAAA'] as const)
     await lookUp(namespace, dnsProxyAddress, listed, { type })
@@ -71,6 +67,7 @@ async function container(attachment: string) {
   }
   return {
     namespace,
+    source: `10.1.0.${host}`,
     tcp,
     tls: async (name: string, host = address) => secure(await tcp(host), name),
   }
@@ -105,10 +102,26 @@ function inPieces(socket: Socket): Duplex {
   return pieces
 }
 
+/** Returns the allowed lines of `midonet flows`, with their cells separated by bars. */
+async function allowedFlows(source: string): Promise<readonly string[]> {
+  const { stdout } = await engine.midonet('flows', '--from', source)
+  const rows = stdout.split('\n').map((line) => line.split(/ {2,}/).slice(2))
+  return rows
+    .filter((cells) => cells[3]?.startsWith('allowed'))
+    .map((cells) => cells.toSpliced(2, 1).join(' | '))
+    .sort()
+}
+
+/** Returns the lines of `midonet policy report`, without the first. */
+async function reportLines(): Promise<readonly string[]> {
+  const { stdout } = await engine.midonet('policy', 'report', 'app')
+  return stdout.trim().replace(/ +/g, ' ').split('\n').slice(1)
+}
+
 const reset = { code: 'ECONNRESET' }
 
 test.serial('basics: only the listed site of an address can be reached', async (t) => {
-  const app = await container(withPolicy('net', { egress: '*.example.com:443/tls' }))
+  const app = await container(withPolicy('net', { egress: '*.example.com:443' }))
   for (const host of [address, address6]) {
     t.is(await siteOf(await app.tls(listed, host)), listed)
     t.is(await siteOf(await secure(inPieces(await app.tcp(host)), listed)), listed)
@@ -123,15 +136,17 @@ test.serial('basics: only the listed site of an address can be reached', async (
   await eventually(t, async () => (await established()).stdout.trim().split('\n').length, 4)
   const denied = async () => (await engine.midonet('flows', '--dropped')).stdout
   await eventually(t, denied, /the TLS server name other\.example\.net is not/)
-  await eventually(t, denied, /has no TLS server name/)
+  await eventually(t, denied, /checks the TLS server name, but the connection has none/)
   const { stdout } = await engine.midonet('trace', 'app', `${listed}:443`)
-  t.regex(stdout, /allowed by "\*\.example\.com:443\/tls", if the TLS server name matches/)
-  t.deepEqual((await engine.status()).problems, [])
+  t.regex(stdout, /allowed by "\*\.example\.com:443", if the TLS server name matches/)
+  const { problems } = await engine.status()
+  t.is(problems.length, 1, problems.join())
+  t.regex(problems.join(), /had no TLS server name; .* listed\.example\.com:443\/tcp/)
 })
 
 if (isLong) {
-  test.serial('the kernel forwards a plain entry beside a connection with /tls', async (t) => {
-    const app = await container(withPolicy('net', { egress: `${listed}:443/tls ${other}:443` }))
+  test.serial('the kernel forwards an entry with /tcp beside a checked connection', async (t) => {
+    const app = await container(withPolicy('net', { egress: `${listed}:443 ${other}:443/tcp` }))
     const checked = await app.tls(listed)
     const opening = await app.tcp(address)
     await lookUp(app.namespace, dnsProxyAddress, other)
@@ -172,9 +187,7 @@ if (isLong) {
   test.serial(
     'a verified connection outlives the agent, and a new one is checked again',
     async (t) => {
-      const app = await container(
-        withPolicy('net', { egress: `${listed}:443/tls`, ingress: 'none' }),
-      )
+      const app = await container(withPolicy('net', { egress: `${listed}:443`, ingress: 'none' }))
       const kept = [await app.tls(listed), await app.tls(listed, address6)]
       const areServed = async () =>
         t.deepEqual(await Promise.all(kept.map(siteOf)), [listed, listed])
@@ -189,17 +202,96 @@ if (isLong) {
     },
   )
 
-  test.serial('the flows of closed connections are removed', async (t) => {
-    const app = await container(withPolicy('net', { egress: `${listed}:443/tls` }))
-    const flowsOfPorts = async () =>
-      (await engine.dpctl('dump-flows')).match(/src=\d+,dst=443\b/g)?.length ?? 0
-    const all = await Promise.all(Array.from({ length: 40 }, () => app.tls(listed)))
-    t.true((await flowsOfPorts()) >= all.length)
-    for (const socket of all) socket.resume().end()
-    await eventually(t, flowsOfPorts, 0)
+  test.serial(
+    'a connection has no flow of its own on eBPF, and elsewhere until it ends',
+    async (t) => {
+      const app = await container(withPolicy('net', { egress: `${listed}:443` }))
+      const flowsOfPorts = async () =>
+        (await engine.dpctl('dump-flows')).match(/src=\d+,dst=443\b/g)?.length ?? 0
+      const all = await Promise.all(Array.from({ length: 40 }, () => app.tls(listed)))
+      if (isEbpf) t.is(await flowsOfPorts(), 0)
+      else t.true((await flowsOfPorts()) >= all.length)
+      for (const socket of all) socket.resume().end()
+      await eventually(t, flowsOfPorts, 0)
+    },
+  )
+
+  test.serial('a verified connection lasts as long as its entry', async (t) => {
+    await start()
+    const setList = async (...entries: string[]) =>
+      t.like(await engine.midonet('policy', 'set', 'sites', ...entries), { code: 0 })
+    await setList(`${listed}:443`, `${other}:443`)
+    const app = await container(withPolicy('net', { egress: '@sites' }))
+    await lookUp(app.namespace, dnsProxyAddress, other)
+    const [kept, kept6] = [await app.tls(listed), await app.tls(listed, address6)]
+    const ended = await app.tls(other)
+    await setList('first.example.org:443', `${other}:443`, `${listed}:443`)
+    t.deepEqual(await Promise.all([kept, kept6, ended].map(siteOf)), [listed, listed, other])
+    // The address stays open for the other entry.
+    await setList(`${listed}:443`)
+    await t.throwsAsync(siteOf(ended), reset)
+    t.deepEqual(await Promise.all([kept, kept6].map(siteOf)), [listed, listed])
+    await setList('first.example.org:443')
+    for (const socket of [kept, kept6]) await t.throwsAsync(siteOf(socket), reset)
   })
 
-  test.serial('observe mode suggests /tls for the name that the client has sent', async (t) => {
+  test.serial('the record has the names that were sent to a shared address', async (t) => {
+    const egress = `*.example.com:443 ${other}:443`
+    const app = await container(withPolicy('net', { egress }))
+    await lookUp(app.namespace, dnsProxyAddress, other)
+    const byWildcard = 'tcp 443 | allowed by egress entry "*.example.com:443"'
+    t.is(await siteOf(await app.tls(sibling)), sibling)
+    t.deepEqual(await allowedFlows(app.source), [`${sibling} (${address}) | ${byWildcard}`])
+    const names = [listed, other, sibling, other, listed, other]
+    const sockets = await Promise.all(names.map((name) => app.tls(name)))
+    t.deepEqual(await Promise.all(sockets.map(siteOf)), names)
+    t.deepEqual(await allowedFlows(app.source), [
+      `${address} (not attributed to a name) | tcp 443 | allowed`,
+      `${listed} (${address}) | ${byWildcard}`,
+      `${other} (${address}) | tcp 443 | allowed by egress entry "${other}:443"`,
+      `${sibling} (${address}) | ${byWildcard}`,
+    ])
+    const { flows, isCut } = await engine.ask<FlowList>(`/flows?from=${app.source}&to=${other}`)
+    t.like({ flows, isCut }, { flows: [{ serverName: other, connections: 3 }], isCut: false })
+    await app.tcp(address6)
+    t.deepEqual(await reportLines(), [
+      `allowed ${listed}:443 2 connections`,
+      `allowed ${listed}:443 1 connection (no data; by lookup)`,
+      `allowed ${other}:443 3 connections`,
+      `allowed ${sibling}:443 2 connections`,
+      'the record is complete',
+    ])
+  })
+
+  test.serial('the record of an unchecked connection claims no server name', async (t) => {
+    const app = await container(withPolicy('net', { egress: `${listed}:443/tcp ${other}:80` }))
+    await lookUp(app.namespace, dnsProxyAddress, other)
+    t.is(await siteOf(await app.tls(sibling)), sibling)
+    t.deepEqual(await allowedFlows(app.source), [
+      `${other} or ${listed} (${address}, by lookup) | tcp 443 | allowed by egress entry "${listed}:443/tcp"`,
+    ])
+    t.deepEqual(await reportLines(), [
+      `allowed ${other}:443 1 connection (by lookup; same address as ${listed})`,
+      'the record is complete',
+    ])
+  })
+
+  test.serial('too many names under a wildcard are a gap of the record', async (t) => {
+    const app = await container(withPolicy('net', { egress: '*.example.com:443' }))
+    for (let n = 0; n < 300; n++) {
+      const socket = await app.tcp(address)
+      // The site responds with an alert.
+      await once(socket.end(Buffer.from(hello(`n${n}.example.com`))).resume(), 'close')
+    }
+    t.regex(
+      (await reportLines()).at(-1) ?? '',
+      /the record is incomplete: .* more destinations or names/,
+    )
+    const { stdout } = await engine.midonet('flows', '--from', app.source)
+    t.regex(stdout, /connections of app are missing: they had too many different TLS server names/)
+  })
+
+  test.serial('observe mode suggests the name that the client has sent', async (t) => {
     const app = await container('name=net,driver-opt=org.midonet.observe=true')
     await lookUp(app.namespace, dnsProxyAddress, other)
     ;(await app.tcp(address)).destroy()
@@ -208,6 +300,58 @@ if (isLong) {
     const { services } = JSON.parse(
       (await engine.midonet('policy', 'suggest', 'net', '--json')).stdout,
     )
-    t.deepEqual(services[0].egress, [`${listed}:443/tls`, `${other}:443`])
+    t.deepEqual(services[0].egress, [`${listed}:443`, `${other}:443`])
+  })
+}
+
+if (isLong && isEbpf) {
+  test.serial(
+    'the kernel checks and records new connections while the agent is down',
+    async (t) => {
+      const app = await container(withPolicy('net', { egress: '*.example.com:443' }))
+      const hosts = [address, address6]
+      for (const host of hosts) t.is(await siteOf(await app.tls(listed, host)), listed)
+      const denials: Promise<unknown>[] = []
+      await engine.stopAgent()
+      try {
+        for (const host of hosts) {
+          denials.push(t.throwsAsync(secure(await app.tcp(host), other), reset))
+          // The hello for the other site would arrive before these.
+          t.is(await siteOf(await app.tls(sibling, host)), sibling)
+          t.is(await siteOf(await secure(inPieces(await app.tcp(host)), sibling)), sibling)
+        }
+      } finally {
+        await engine.startAgent()
+      }
+      await Promise.all(denials)
+      t.false(sites.hellos.includes(other))
+      const { flows } = await engine.ask<FlowList>(`/flows?from=${app.source}&to=${sibling}`)
+      t.like(flows, [{ serverName: sibling, connections: 2, verdict: 'passed' }])
+      t.true((await reportLines()).includes(`allowed ${sibling}:443 4 connections`))
+    },
+  )
+
+  test.serial('a container can have more than 4,096 checked connections', async (t) => {
+    const app = await container(withPolicy('net', { egress: `${listed}:443 ${listed}:444/tls` }))
+    // An echo server saves the time of the handshakes.
+    const server = createServer((socket) => {
+      opened.push(socket.on('error', () => socket.destroy()).pipe(socket))
+    })
+    t.teardown(() => void server.close())
+    const fd = bindSocket(await engine.namespaceOf('outside'), 'tcp', address, 444)
+    await once(server.listen({ fd }), 'listening')
+    const echo = (socket: Socket, bytes: Buffer) => {
+      socket.write(bytes)
+      return once(socket, 'data', { signal: AbortSignal.timeout(30_000) })
+    }
+    const sockets: Socket[] = []
+    while (sockets.length < 4_200) {
+      const batch = await Promise.all(Array.from({ length: 50 }, () => app.tcp(address, 444)))
+      await Promise.all(batch.map((socket) => echo(socket, Buffer.from(hello(listed)))))
+      sockets.push(...batch)
+    }
+    for (const socket of sockets) await echo(socket, Buffer.from('more'))
+    t.is(await siteOf(await app.tls(listed)), listed)
+    t.true((await reportLines()).includes(`allowed ${listed}:444 4200 connections`))
   })
 }
