@@ -21,8 +21,8 @@ export class TrafficReports {
   /** Reads the sensor now, or the sensor and the denials of `ports`, and reports. Returns whether more is waiting. */
   read(ports: readonly string[] | undefined): boolean {
     const { traffic, tls } = this.#forwarder
-    tls.tables.tick(true)
     const hasMore = ports === undefined ? traffic.step(true) : traffic.catchUpWith(new Set(ports))
+    tls.tick(true)
     this.flush(true)
     return hasMore
   }
@@ -36,6 +36,7 @@ export class TrafficReports {
     const needsRoutes = denials.length + serverNames.length > 0
     if (needsRoutes && !isForced) traffic.step()
     const forwarded = traffic.take(isForced || needsRoutes)
+    for (const port of tls.names.takeLosses()) traffic.noteLoss(port)
     const losses = traffic.takeLosses()
     if (!isForced && !needsRoutes && forwarded.length + losses.length === 0) return
     this.#send({
