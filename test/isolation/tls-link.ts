@@ -43,15 +43,17 @@ export class TlsLink {
     this.#port = port
   }
 
+  /** Returns the frame of a segment of the client. */
+  frameOf(sent: Sent): Uint8Array {
+    const client = [hostile[this.#family], this.#port] as const
+    const packet = packetOf(client, [serverAt[this.#family], 443], sent)
+    return build.ethernet(hostile.mac, gateway.mac, packet)
+  }
+
   /** Sends a segment of the client, and returns whether it has reached the server. */
   fromClient(sent: Sent): boolean {
-    const packet = packetOf(
-      [hostile[this.#family], this.#port],
-      [serverAt[this.#family], 443],
-      sent,
-    )
     const before = this.atServer.length
-    this.#inject(hostile, build.ethernet(hostile.mac, gateway.mac, packet))
+    this.#inject(hostile, this.frameOf(sent))
     return this.atServer.slice(before).some(({ flags }) => flags === sent.flags)
   }
 

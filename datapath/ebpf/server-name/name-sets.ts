@@ -13,6 +13,8 @@ import { emptySet, idMark, nameKey } from './layout.ts'
 const limits = {
   /** Unused sets are collected when the names have doubled, but not below this number. */
   collectFrom: 1_024,
+  /** The size from which a set takes over the entries of an unused one. Each lookup adds a name to an address. */
+  inheritFrom: 64,
   /** The names that are remembered for the connections that they have allowed. */
   remembered: 65_536,
 } as const
@@ -57,6 +59,7 @@ export class NameSets {
       else this.#remove(set, text)
     }
     for (const [set, names] of found) this.#add(set, names.sort())
+    for (const names of found.values()) for (const name of names) this.idOf(name)
   }
 
   /** Returns the id of a sorted list. No earlier result may be waiting for its flow. @throws DatapathError `ENOSPC` */
@@ -64,13 +67,14 @@ export class NameSets {
     if (names.length === 0) return emptySet
     const known = this.#ids.get(names.join())
     if (known !== undefined) return known
+    const inherited = names.length < limits.inheritFrom ? undefined : this.#findUnusedPart(names)
+    const present = new Set(this.read(inherited ?? emptySet))
+    if (inherited !== undefined) this.#forget(inherited)
     if (this.#size + names.length > this.#collectAt) this.#collect()
-    // A connection keeps the id of a set beyond that set's life, so the next agent must not count from the start.
-    let set = emptySet
-    while (set === emptySet || this.#sets.has(set)) set = randomInt(emptySet, 2 ** 32)
+    const set = inherited ?? this.#newId()
     this.#add(set, names)
     try {
-      for (const name of names) this.#insert(set, name)
+      for (const name of names) if (!present.has(name)) this.#insert(set, name)
     } catch (error) {
       this.#delete(set, names)
       throw error
@@ -101,7 +105,27 @@ export class NameSets {
     this.#sets.set(set, names)
     this.#ids.set(names.join(), set)
     this.#size += names.length
-    for (const name of names) this.idOf(name)
+  }
+
+  #forget(set: number): void {
+    const names = this.read(set)
+    this.#sets.delete(set)
+    this.#ids.delete(names.join())
+    this.#size -= names.length
+  }
+
+  /** A connection keeps the id of a set beyond that set's life, so the next agent must not count from the start. */
+  #newId(): number {
+    const set = randomInt(emptySet + 1, 2 ** 32)
+    return this.#sets.has(set) ? this.#newId() : set
+  }
+
+  #findUnusedPart(names: readonly string[]): number | undefined {
+    const used = new Set(this.#usedSets())
+    const wanted = new Set(names)
+    const isPart = (part: readonly string[]) =>
+      2 * part.length > names.length && part.every((name) => wanted.has(name))
+    return [...this.#sets].findLast(([set, part]) => !used.has(set) && isPart(part))?.[0]
   }
 
   #collect(): void {
@@ -114,9 +138,7 @@ export class NameSets {
 
   #delete(set: number, names: readonly string[]): void {
     for (const name of names) for (const text of this.#textsOf(name)) this.#remove(set, text)
-    this.#sets.delete(set)
-    this.#ids.delete(names.join())
-    this.#size -= names.length
+    this.#forget(set)
   }
 
   #textsOf(name: string): readonly Uint8Array[] {

@@ -11,6 +11,7 @@ import { isFullSize, scaled, soakMs } from '../../effort.ts'
 import { hello, helloMessage, padding, records, serverNames } from '../../isolation/client-hello.ts'
 import type { Bytes } from '../../isolation/frames.ts'
 import { testHellos } from '../../isolation/hello-differential.ts'
+import { recordedHellos, recordedName } from '../../isolation/recorded-hellos.ts'
 import {
   both,
   first,
@@ -142,6 +143,11 @@ test.serial('one address can have 2,000 names', async (t) => {
     send(withoutAgent(site, 'ip', 1_000 + at), hello(names[at] ?? '')),
   )
   t.deepEqual(passes, [false, true, true])
+  site.setResolved(hostile, 'site0.example', [serverAt.ip])
+  t.true(send(withoutAgent(site, 'ip', 2_000), hello('site0.example')))
+  site.setResolved(hostile, 'site1.example', [serverAt.ip], false)
+  t.false(withoutAgent(site, 'ip', 1_001).write(0, [1]))
+  t.true(withoutAgent(site, 'ip', 2_999).write(0, [1]))
 })
 
 test.serial(
@@ -260,4 +266,42 @@ test.serial('the acknowledgment of an earlier SYN does not verify a hello', asyn
   t.true(link.fromClient({ flags: tcpSyn, sequence: 100 }) && link.fromServer(early))
   link.acknowledge(first.length)
   t.false(link.write(0, first) || link.write(first.length, hello('other.test')))
+})
+
+test.serial('the kernel alone passes the hellos of real clients', async (t) => {
+  const site = await openSite(restore(), { egress: [`${recordedName}:443`] })
+  site.setResolved(hostile, recordedName, [serverAt.ip])
+  for (const [at, [client, bytes]] of Object.entries(recordedHellos).entries())
+    t.true(send(withoutAgent(site, 'ip', 1_000 + at), [...bytes]), client)
+})
+
+test.serial('two processors cannot pass different bytes for one position', async (t) => {
+  const site = await openSite(restore(), both)
+  const links = Array.from({ length: 1_000 }, (_, at) => withoutAgent(site, 'ip', 1_000 + at))
+  t.true(links.every((link) => link.connect()))
+  const hellos = ['a.example', 'b.example'].map((name) => hello(name, 1_100))
+  const rivals = links.map((link) =>
+    hellos.map((data) => link.frameOf({ flags: tcpAck, sequence: 101, acknowledgment: 901, data })),
+  )
+  const client = taps.find(({ name }) => name === hostile.id) ?? t.fail('no interface')
+  const { frame, stop } = await client.repeat(rivals[0]?.[0] ?? t.fail('no frame'))
+  const versions = new Map<number, Set<boolean>>()
+  for (const [one, other] of rivals) {
+    // Only the port and the checksum change, so the other thread never sends a mixture of two hellos.
+    frame.set(one?.subarray(0, 54) ?? [])
+    client.send(other ?? t.fail('no frame'))
+    for (const { frame: passed } of taps.flatMap((tap) => tap.take())) {
+      const bytes = Buffer.from(passed)
+      const port = bytes.readUInt16BE(34)
+      versions.set(port, (versions.get(port) ?? new Set()).add(bytes.includes('a.example')))
+    }
+  }
+  await stop()
+  datapath.receive(1_000_000, () => undefined)
+  world().take()
+  t.true(versions.size > 0)
+  t.deepEqual(
+    [...versions].flatMap(([port, { size }]) => (size > 1 ? port : [])),
+    [],
+  )
 })
