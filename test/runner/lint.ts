@@ -9,7 +9,12 @@ import { built, project } from '../../packaging/project.ts'
 import type { Command } from './isolation.ts'
 import type { Outcome } from './tap.ts'
 
-const python = ['openstack', 'test/openstack', 'test/lab/programs/ping.py']
+const python = [
+  'openstack',
+  'test/openstack',
+  'test/lab/programs/ping.py',
+  'test/lab/programs/changed-pages.py',
+]
 
 /** Debian's programs by path, because other versions in PATH have other rules. */
 export const linters = {

@@ -1,4 +1,5 @@
 /** The check of the server name on a Docker Engine, with the kernel's TCP and OpenSSL at both ends, and sites on one address. */
+import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
 import { createServer, Socket } from 'node:net'
 import { Duplex } from 'node:stream'
@@ -10,6 +11,7 @@ import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { isLong } from '../../effort.ts'
 import { fixture } from '../../fixture.ts'
 import { hello } from '../../isolation/client-hello.ts'
+import { recordedHellos, recordedName } from '../../isolation/recorded-hellos.ts'
 import { lookUp, MockUpstream } from '../../lab/dns-upstream.ts'
 import { proxyDns, withPolicy } from '../../lab/docker/policy.ts'
 import { siteAddresses, startSiteEngine } from '../../lab/docker/site-engine.ts'
@@ -330,6 +332,20 @@ if (isLong && isEbpf) {
       t.true((await reportLines()).includes(`allowed ${sibling}:443 4 connections`))
     },
   )
+
+  test.serial('a client cannot change a hello that it has sent without a copy', async (t) => {
+    const app = await container(withPolicy('net', { egress: '*.example.com:443' }))
+    const sent = recordedHellos.node
+    const written = Buffer.from(sent)
+    written.write('api.example.net', sent.indexOf(recordedName))
+    const script = new URL('../../../../test/lab/programs/changed-pages.py', import.meta.url)
+      .pathname
+    const hellos = [sent, written].map((bytes) => bytes.toString('hex'))
+    // The sites run in this process, so the hello waits in their socket until the client has ended.
+    execFileSync('nsenter', [`--net=${app.namespace}`, 'python3', script, address, ...hellos])
+    await eventually(t, () => sites.hellos.length, 1)
+    t.deepEqual(sites.hellos, [recordedName])
+  })
 
   test.serial('a container can have more than 4,096 checked connections', async (t) => {
     const app = await container(withPolicy('net', { egress: `${listed}:443 ${listed}:444/tls` }))
