@@ -62,13 +62,14 @@ export class ServerNameMaps implements ServerNames {
       return { phase: 'verified', name: this.#sets.nameOf(field(checked.name), names) }
     if (field(checked.phase) !== phases.opening) return { phase: 'unchecked' }
     const server = { start: field(checked.serverStart), sent: field(checked.served) }
-    return {
+    const opening = {
       phase: 'opening',
       isReset: (flags & connectionFlags.reset) !== 0,
       initial: (field(checked.start) - 1) >>> 0,
       server: field(checked.answered) === field(checked.start) ? server : undefined,
-      ...this.#readHello(key),
-    }
+    } as const
+    const held = this.#readHello(key)
+    return held === undefined ? { phase: 'unchecked' } : { ...opening, ...held }
   }
 
   hold(...[zone, flowKey, before, { stream, name }]: Parameters<ServerNames['hold']>) {
@@ -133,7 +134,8 @@ export class ServerNameMaps implements ServerNames {
     this.#maps.hellos.keyWords[partWord] = part
   }
 
-  #readHello(key: Uint32Array): Pick<Opening, 'stream' | 'segments' | 'isComplete'> {
+  /** Returns undefined if a part is missing, so that nothing can be compared with it. */
+  #readHello(key: Uint32Array): Pick<Opening, 'stream' | 'segments' | 'isComplete'> | undefined {
     const { hellos } = this.#maps
     const { valueView: view, valueBytes } = hellos
     this.#selectPart(key, 0)
@@ -144,8 +146,7 @@ export class ServerNameMaps implements ServerNames {
     for (let part = 0; part < partsOf(stream); part++) {
       const at = part * hello.capacity
       this.#selectPart(key, part)
-      if (part > 0 && !hellos.lookup())
-        throw new DatapathError('ENOENT', 'a part of a hello is missing')
+      if (part > 0 && !hellos.lookup()) return undefined
       const size = Math.min(hello.capacity, stream.length - at)
       stream.set(valueBytes.subarray(hello.bytes, hello.bytes + size), at)
     }
