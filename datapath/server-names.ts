@@ -30,10 +30,23 @@ export interface Opening {
 /** The state of a packet's connection. */
 export type CheckedConnection =
   | Opening
-  /** `name` is the one of `names` that has allowed it, or undefined if that is not known any more. */
-  | { readonly phase: 'verified'; readonly name: string | undefined }
+  /**
+   * `entry` is the one of its action's names that has allowed it, or undefined if that is not known any more. The name
+   * that the client has sent is not stored, but it can be recognized.
+   */
+  | {
+      readonly phase: 'verified'
+      readonly entry: string | undefined
+      hasSent(name: string): boolean
+    }
   /** `accepted` means that the other end has opened it. `unchecked` also stands for no connection. */
   | { readonly phase: 'accepted' | 'unchecked' }
+
+/** The name that a client has sent, and the one of an action's names that allows it. */
+export interface AllowedName {
+  readonly sent: string
+  readonly entry: string
+}
 
 /** The connections of one zone to one server with one name. */
 export interface SentName {
@@ -51,18 +64,17 @@ export interface SentName {
 export interface ServerNames {
   /** `names` are those of the packet's action. */
   read(zone: number, key: FlowKey, names: readonly string[]): CheckedConnection
-  /**
-   * Replaces the bytes of `before`, unless another packet has changed it. `name` is the one of the action's names
-   * that allows the hello, if that is complete.
-   */
+  /** Replaces the bytes of `before`, unless another packet has changed it. A complete hello has a `name`. */
   hold(
     zone: number,
     key: FlowKey,
     before: Opening,
-    progress: { readonly stream: Uint8Array; readonly name: string | undefined },
+    progress: { readonly stream: Uint8Array; readonly name: AllowedName | undefined },
   ): 'held' | 'changed' | 'full'
-  /** Makes `name` the one that allows a connection, unless that is opening. */
-  verify(zone: number, key: FlowKey, name: string): void
+  /** Verifies a connection that was not checked. */
+  verify(zone: number, key: FlowKey, name: AllowedName): void
+  /** Replaces the entry of a verified connection. */
+  setEntry(zone: number, key: FlowKey, entry: string): void
   /** Returns and clears the record, with the zones that have lost a part of it. It also frees abandoned hellos. */
   take(): { readonly sent: readonly SentName[]; readonly lost: readonly number[] }
 }

@@ -55,9 +55,9 @@ import { PoolMap } from './pool/pool-map.ts'
 import { PortTable } from './port-table.ts'
 import { mergeRecircState } from './recirculate.ts'
 import { SensorReader } from './sensor/reader.ts'
-import { nameCharacters } from './server-name/hello.ts'
 import { Locks } from './server-name/locks.ts'
 import { ServerNameMaps } from './server-name/server-name-maps.ts'
+import { writeSpelling } from './server-name/spelling.ts'
 import { keepTap, openTap, PacketSender, queueLength, type Tap, UpcallReader } from './tap.ts'
 import { UpcallQueue } from './upcall-queue.ts'
 
@@ -113,7 +113,7 @@ export function openEbpfDatapath({
     // Load the program now, so that the first port does not wait for the verifier.
     debug('%s: ports run program %d', name, programs.port.id)
     maps.table.view.setUint32(table.upcallPort, upcalls.index, true)
-    maps.table.bytes.set(nameCharacters(), table.nameCharacters)
+    writeSpelling(maps.table)
     const sending = {
       index: execute.index,
       interfaceName: `${name}-in`,

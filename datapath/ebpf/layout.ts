@@ -82,9 +82,11 @@ export const table = {
   hasChanged: 116,
   /** One less than the used size of `provisional`. */
   ringMask: 124,
+  /** The secret of server-name/spelling.ts. */
+  digestPoint: 320,
   /** The generation of the last removal in each of the `flowGroups`. It voids the results that CPUs have cached. */
   voidedAt: 512,
-  /** 128 bytes. See server-name/hello.ts. */
+  /** The lower case of each ASCII character of a host name, and otherwise 0. */
   nameCharacters: 1024,
   masks: 1152,
   maskSize: 88,

@@ -57,22 +57,25 @@ export class DatapathCheck {
     return { kind: 'stop', reason: 'rule-reject', toServer, toClient }
   }
 
-  /** Returns whether a connection can continue with some names. A wider one may take the place of its own. */
+  /** Returns whether a connection can continue with some names. Another one may take the place of its entry. */
   keepsName({ tracked: zone }: Zone, key: FlowKey, names: readonly string[]): boolean {
     const { serverNames } = this.#dependencies
     const connection = serverNames.read(zone, key, names)
     if (connection.phase !== 'verified') return connection.phase === 'opening'
-    const name = findEntry(names, connection.name ?? '')
-    if (name !== undefined && name !== connection.name) serverNames.verify(zone, key, name)
-    return name !== undefined
+    const { entry: before = '', hasSent } = connection
+    const entry =
+      findEntry(names, before) ?? names.find((name) => matchesName(before, name) && hasSent(name))
+    if (entry !== undefined && entry !== before) serverNames.setEntry(zone, key, entry)
+    return entry !== undefined
   }
 
   /** Hands the datapath a connection that an agent has verified alone. */
   restore(port: VirtualBridgePort, key: FlowKey, sent: string): void {
     const sim = new Simulation()
     const names = acceptsRequest(sim, port, key, false) ? sim.inspection?.names : undefined
-    const name = findEntry(names ?? [], sent)
-    if (name !== undefined) this.#dependencies.serverNames.verify(port.zone.tracked, key, name)
+    const entry = findEntry(names ?? [], sent)
+    if (entry !== undefined)
+      this.#dependencies.serverNames.verify(port.zone.tracked, key, { sent, entry })
   }
 
   /** Moves the datapath's record to `names`. */
@@ -99,20 +102,20 @@ export class DatapathCheck {
     // These are the further segments of a denied hello.
     if (opening.isReset) return unfit
     const sent = nameOf(progress)
-    const name = findEntry(allowed, sent ?? '')
-    if (sent !== undefined && name === undefined) {
+    const entry = findEntry(allowed, sent ?? '')
+    if (sent !== undefined && entry === undefined) {
       names.note(port.id, context.key, sent, judgeName(port, context.key, sent))
       return resetBoth(context, handshake)
     }
-    const isComplete = progress.hello.kind === 'complete'
-    const held = { stream: progress.stream, name: isComplete ? name : undefined }
-    const result = serverNames.hold(port.zone.tracked, context.key, opening, held)
+    const { stream, hello } = progress
+    const name = hello.kind === 'complete' && entry ? { sent: hello.name, entry } : undefined
+    const result = serverNames.hold(port.zone.tracked, context.key, opening, { stream, name })
     if (result === 'changed') return unfit
     if (result === 'full') {
       refusals.note(port.id)
       return { kind: 'stop', reason: 'tls-limit' }
     }
-    if (isComplete) names.note(port.id, context.key, sent, { kind: 'allowed' })
+    if (name !== undefined) names.note(port.id, context.key, sent, { kind: 'allowed' })
     return pass
   }
 }

@@ -5,7 +5,7 @@ import type { ForwarderDependencies } from '../../forwarder/forwarder.ts'
 import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import type { Policy } from '../../topology/policy/list.ts'
 import type { World } from '../datapath/net.ts'
-import { hello } from './client-hello.ts'
+import { hello, helloMessage, records, serverNames } from './client-hello.ts'
 import { Site } from './site.ts'
 import { hostile, web } from './suite.ts'
 import { serverAt, TlsLink } from './tls-link.ts'
@@ -113,6 +113,21 @@ function testEdits(test: TestFn, open: Open): void {
     t.true(link.write(first.length + 1, [2]) && link.acknowledge(first.length + 2))
     link.hasAgent = false
     t.true(link.write(first.length + 2, [3]))
+  })
+
+  test.serial('a connection outlives its wildcard if its name takes that place', async (t) => {
+    const site = await open({ egress: ['*.example:443'], ingress: [] })
+    const split = records(helloMessage(serverNames('a.example')), 30)
+    const links = [first, split, second].map((bytes, at) => {
+      const link = new TlsLink(site, 'ip', 1_000 + at)
+      t.true(link.open(bytes) && link.write(bytes.length, []))
+      return link
+    })
+    await setList(site, ['a.example:443'])
+    t.deepEqual(
+      links.map((link) => link.write(500, [1])),
+      [true, true, false],
+    )
   })
 
   test.serial("a server's packet ends a connection whose entry was removed", async (t) => {

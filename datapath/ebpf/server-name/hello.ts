@@ -22,23 +22,17 @@ import {
 import { table } from '../layout.ts'
 import { lookUpMemory, memory, testZero } from './frame.ts'
 import { hello, nameKey, offsetMask, scratch } from './layout.ts'
+import { digestModulus } from './spelling.ts'
 
 const bytesAt = scratch.hello + hello.bytes
 const textAt = scratch.nameKey + nameKey.text
+const digestAt = scratch.hello + hello.digest
 /** The record header, the message header, the version and the random bytes. */
 const fixedSize = 43
 /** Chromium sends about 20. */
 const extensionsMax = 64
 const labelMax = 63
 const dot = 0x2e
-
-/** Returns the contents of `table.nameCharacters`: the lower case of each character of a host name, and otherwise 0. */
-export function nameCharacters(): Uint8Array {
-  return Uint8Array.from({ length: 128 }, (_, code) => {
-    const character = String.fromCharCode(code).toLowerCase()
-    return /[0-9a-z_.-]/.test(character) ? character.charCodeAt(0) : 0
-  })
-}
 
 /**
  * Parses the hello in `scratch`, and cuts its length to that of the record. Falls through if those bytes may pass, with
@@ -200,7 +194,8 @@ function emitNameExtension(a: Assembler): void {
 }
 
 /**
- * Writes the name into the key of `names`, reversed and in lower case. The loop has no branches that join.
+ * Writes the name into the key of `names`, reversed and in lower case, and computes its digest.
+ * The loop has no branches that join.
  *
  *   for each character: ask if it is not valid, or ends an empty label, or makes a label too long
  */
@@ -211,6 +206,7 @@ function emitName(a: Assembler): void {
   a.store(u32, memory, scratch.cursor, r4)
   a.store(u32, memory, scratch.nameCount, r0)
   a.store(u32, memory, scratch.nameAt, 0)
+  a.store(u32, memory, digestAt, 0)
   a.mov(index, 0)
   a.label('.character')
   a.load(u32, r4, memory, scratch.cursor)
@@ -224,6 +220,13 @@ function emitName(a: Assembler): void {
   a.mov(r2, memory)
   a.op('add', r2, index)
   a.store(u8, r2, textAt, r1)
+  a.mapValue(r2, 'table', table.digestPoint)
+  a.load(u32, r2, r2, 0)
+  a.load(u32, r0, memory, digestAt)
+  a.op('mul', r0, r2)
+  a.op('add', r0, r1)
+  a.op('mod', r0, digestModulus)
+  a.store(u32, memory, digestAt, r0)
   // r1 = 0 for a dot, and otherwise 1.
   a.op('xor', r1, dot)
   testZero(a, r1)

@@ -18,20 +18,23 @@ export const setAt = 16
 export const emptySet = 1
 
 /**
- * Field offsets in a value of `connections`, after the sequence state of the reply direction. The client's packets
- * write the first and the last two fields, and the server's packets the others.
+ * Field offsets in a value of `connections`, after the sequence state of the reply direction. While it is opening,
+ * only the server's packets write the four words from `serverStart` on.
  */
 export const checked = {
   phase: connection.other + 8,
   /** These two are one 64-bit word. The server has answered if `answered` equals `start`. */
   serverStart: connection.other + 12,
   answered: connection.other + 16,
+  /** Once verified, the digest of the name that the client has sent. See spelling.ts. */
+  digest: connection.other + 16,
   /** The numbers of bytes that the server has sent and acknowledged. */
   served: connection.other + 20,
   acknowledged: connection.other + 24,
   /** The sequence number of the client's first byte. Once verified, the last set that had the name instead. */
   start: connection.other + 28,
   set: connection.other + 28,
+  /** The id of the name in the set that has allowed the connection. */
   name: connection.other + 32,
 } as const
 
@@ -46,6 +49,7 @@ export const hello = {
   length: 0,
   name: 4,
   segments: 8,
+  digest: 12,
   heldAt: 16,
   bytes: 32,
   capacity: 3_904,

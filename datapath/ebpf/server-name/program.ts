@@ -17,6 +17,7 @@ import { tcpAck, tcpFin, tcpRst, tcpSyn, tcpUrg } from '../../../packet/tcp.ts'
 import { type Assembler, fp, r0, r1, r2, r3, r4, r5, u8, u16, u32, u64 } from '../assembler.ts'
 import {
   conn,
+  copy,
   ctAction,
   headerField,
   loadBytes,
@@ -329,6 +330,7 @@ function emitVerify(a: Assembler): void {
   a.op32('or', r1, phases.verified)
   a.store(u32, conn, checked.phase, r1)
   a.store(u32, conn, checked.set, 0)
+  copy(a, [held, hello.digest], [conn, checked.digest], 4)
   emitRelease(a)
   a.jump('.renew')
   a.label('.opening')

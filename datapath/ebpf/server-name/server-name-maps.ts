@@ -13,7 +13,13 @@ import {
   writeTpDst,
 } from '../../../packet/key-fields.ts'
 import { DatapathError } from '../../datapath.ts'
-import type { CheckedConnection, Opening, SentName, ServerNames } from '../../server-names.ts'
+import type {
+  AllowedName,
+  CheckedConnection,
+  Opening,
+  SentName,
+  ServerNames,
+} from '../../server-names.ts'
 import type { Batch } from '../bpf.ts'
 import { expiryOf, nanosecondsPerMillisecond } from '../conntrack/sweep.ts'
 import { connection } from '../layout.ts'
@@ -30,6 +36,7 @@ import {
 } from './layout.ts'
 import type { Locks } from './locks.ts'
 import type { NameSets } from './name-sets.ts'
+import { digestOf } from './spelling.ts'
 
 const partWord = helloKey.part / 4
 const nothing = new Uint8Array(0)
@@ -37,6 +44,7 @@ const nothing = new Uint8Array(0)
 /** Implements `ServerNames` on the maps. */
 export class ServerNameMaps implements ServerNames {
   readonly #maps: Maps['byName']
+  readonly #table: Maps['table']
   readonly #sets: NameSets
   readonly #locks: Locks
   readonly #now: () => number
@@ -44,8 +52,9 @@ export class ServerNameMaps implements ServerNames {
   #isFirstPass = true
 
   /** `now` is the monotonic clock in milliseconds. */
-  constructor({ byName }: Maps, sets: NameSets, locks: Locks, now: () => number) {
+  constructor({ byName, table }: Maps, sets: NameSets, locks: Locks, now: () => number) {
     this.#maps = byName
+    this.#table = table
     this.#sets = sets
     this.#locks = locks
     this.#now = now
@@ -58,8 +67,11 @@ export class ServerNameMaps implements ServerNames {
     const field = (at: number) => view.getUint32(at, true)
     const flags = view.getUint16(connection.flags, true)
     if (((flags & connectionFlags.lowBegan) !== 0) !== isLow) return { phase: 'accepted' }
-    if (field(checked.phase) === verifiedPhaseOf(view))
-      return { phase: 'verified', name: this.#sets.nameOf(field(checked.name), names) }
+    if (field(checked.phase) === verifiedPhaseOf(view)) {
+      const digest = field(checked.digest)
+      const hasSent = (name: string) => digestOf(this.#table, name) === digest
+      return { phase: 'verified', entry: this.#sets.nameOf(field(checked.name), names), hasSent }
+    }
     if (field(checked.phase) !== phases.opening) return { phase: 'unchecked' }
     const server = { start: field(checked.serverStart), sent: field(checked.served) }
     const opening = {
@@ -90,15 +102,20 @@ export class ServerNameMaps implements ServerNames {
     return result ?? 'changed'
   }
 
-  verify(zone: number, flowKey: FlowKey, name: string): void {
-    const { key } = locate(zone, flowKey)
-    this.#locks.during(key, () => {
-      const view = this.#find(key)
-      if (view === undefined || view.getUint32(checked.phase, true) === phases.opening) return
+  verify(zone: number, flowKey: FlowKey, { sent, entry }: AllowedName): void {
+    this.#change(locate(zone, flowKey).key, (view) => {
+      if (view.getUint32(checked.phase, true) !== phases.unchecked) return false
       view.setUint32(checked.phase, verifiedPhaseOf(view), true)
-      view.setUint32(checked.set, 0, true)
-      view.setUint32(checked.name, this.#sets.idOf(name), true)
-      this.#maps.connections.update()
+      view.setUint32(checked.digest, digestOf(this.#table, sent), true)
+      view.setUint32(checked.name, this.#sets.idOf(entry), true)
+      return true
+    })
+  }
+
+  setEntry(zone: number, flowKey: FlowKey, entry: string): void {
+    this.#change(locate(zone, flowKey).key, (view) => {
+      view.setUint32(checked.name, this.#sets.idOf(entry), true)
+      return view.getUint32(checked.phase, true) === verifiedPhaseOf(view)
     })
   }
 
@@ -129,6 +146,14 @@ export class ServerNameMaps implements ServerNames {
     return isLive ? connections.valueView : undefined
   }
 
+  /** Stores the value of a connection if `edit` returns true. Without the lock, a later packet repeats the request. */
+  #change(key: Uint32Array, edit: (value: DataView) => boolean): void {
+    this.#locks.during(key, () => {
+      const view = this.#find(key)
+      if (view !== undefined && edit(view)) this.#maps.connections.update()
+    })
+  }
+
   #selectPart(key: Uint32Array, part: number): void {
     this.#maps.hellos.keyWords.set(key)
     this.#maps.hellos.keyWords[partWord] = part
@@ -154,11 +179,17 @@ export class ServerNameMaps implements ServerNames {
   }
 
   /** The first part comes last, because its length refers to the others. */
-  #writeHello(key: Uint32Array, stream: Uint8Array, name: string | undefined, segments: number) {
+  #writeHello(
+    key: Uint32Array,
+    stream: Uint8Array,
+    name: AllowedName | undefined,
+    segments: number,
+  ): void {
     const { hellos } = this.#maps
     const { valueView: view, valueBytes } = hellos
     view.setUint32(hello.length, stream.length, true)
-    view.setUint32(hello.name, name === undefined ? 0 : this.#sets.idOf(name), true)
+    view.setUint32(hello.name, name === undefined ? 0 : this.#sets.idOf(name.entry), true)
+    view.setUint32(hello.digest, digestOf(this.#table, name?.sent ?? ''), true)
     view.setUint32(hello.segments, segments, true)
     view.setBigUint64(
       hello.heldAt,
