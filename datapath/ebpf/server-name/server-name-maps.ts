@@ -13,7 +13,13 @@ import {
   writeTpDst,
 } from '../../../packet/key-fields.ts'
 import { DatapathError } from '../../datapath.ts'
-import type { CheckedConnection, Opening, SentName, ServerNames } from '../../server-names.ts'
+import type {
+  AllowedName,
+  CheckedConnection,
+  Opening,
+  SentName,
+  ServerNames,
+} from '../../server-names.ts'
 import type { Batch } from '../bpf.ts'
 import { expiryOf, nanosecondsPerMillisecond } from '../conntrack/sweep.ts'
 import { connection } from '../layout.ts'
@@ -30,6 +36,7 @@ import {
 } from './layout.ts'
 import type { Locks } from './locks.ts'
 import type { NameSets } from './name-sets.ts'
+import { digestOf } from './spelling.ts'
 
 const partWord = helloKey.part / 4
 const nothing = new Uint8Array(0)
@@ -37,6 +44,7 @@ const nothing = new Uint8Array(0)
 /** Implements `ServerNames` on the maps. */
 export class ServerNameMaps implements ServerNames {
   readonly #maps: Maps['byName']
+  readonly #table: Maps['table']
   readonly #sets: NameSets
   readonly #locks: Locks
   readonly #now: () => number
@@ -44,8 +52,9 @@ export class ServerNameMaps implements ServerNames {
   #isFirstPass = true
 
   /** `now` is the monotonic clock in milliseconds. */
-  constructor({ byName }: Maps, sets: NameSets, locks: Locks, now: () => number) {
+  constructor({ byName, table }: Maps, sets: NameSets, locks: Locks, now: () => number) {
     this.#maps = byName
+    this.#table = table
     this.#sets = sets
     this.#locks = locks
     this.#now = now
@@ -58,17 +67,21 @@ export class ServerNameMaps implements ServerNames {
     const field = (at: number) => view.getUint32(at, true)
     const flags = view.getUint16(connection.flags, true)
     if (((flags & connectionFlags.lowBegan) !== 0) !== isLow) return { phase: 'accepted' }
-    if (field(checked.phase) === verifiedPhaseOf(view))
-      return { phase: 'verified', name: this.#sets.nameOf(field(checked.name), names) }
+    if (field(checked.phase) === verifiedPhaseOf(view)) {
+      const digest = field(checked.digest)
+      const hasSent = (name: string) => digestOf(this.#table, name) === digest
+      return { phase: 'verified', entry: this.#sets.nameOf(field(checked.name), names), hasSent }
+    }
     if (field(checked.phase) !== phases.opening) return { phase: 'unchecked' }
     const server = { start: field(checked.serverStart), sent: field(checked.served) }
-    return {
+    const opening = {
       phase: 'opening',
       isReset: (flags & connectionFlags.reset) !== 0,
       initial: (field(checked.start) - 1) >>> 0,
       server: field(checked.answered) === field(checked.start) ? server : undefined,
-      ...this.#readHello(key),
-    }
+    } as const
+    const held = this.#readHello(key)
+    return held === undefined ? { phase: 'unchecked' } : { ...opening, ...held }
   }
 
   hold(...[zone, flowKey, before, { stream, name }]: Parameters<ServerNames['hold']>) {
@@ -89,15 +102,20 @@ export class ServerNameMaps implements ServerNames {
     return result ?? 'changed'
   }
 
-  verify(zone: number, flowKey: FlowKey, name: string): void {
-    const { key } = locate(zone, flowKey)
-    this.#locks.during(key, () => {
-      const view = this.#find(key)
-      if (view === undefined || view.getUint32(checked.phase, true) === phases.opening) return
+  verify(zone: number, flowKey: FlowKey, { sent, entry }: AllowedName): void {
+    this.#change(locate(zone, flowKey).key, (view) => {
+      if (view.getUint32(checked.phase, true) !== phases.unchecked) return false
       view.setUint32(checked.phase, verifiedPhaseOf(view), true)
-      view.setUint32(checked.set, 0, true)
-      view.setUint32(checked.name, this.#sets.idOf(name), true)
-      this.#maps.connections.update()
+      view.setUint32(checked.digest, digestOf(this.#table, sent), true)
+      view.setUint32(checked.name, this.#sets.idOf(entry), true)
+      return true
+    })
+  }
+
+  setEntry(zone: number, flowKey: FlowKey, entry: string): void {
+    this.#change(locate(zone, flowKey).key, (view) => {
+      view.setUint32(checked.name, this.#sets.idOf(entry), true)
+      return view.getUint32(checked.phase, true) === verifiedPhaseOf(view)
     })
   }
 
@@ -128,12 +146,21 @@ export class ServerNameMaps implements ServerNames {
     return isLive ? connections.valueView : undefined
   }
 
+  /** Stores the value of a connection if `edit` returns true. Without the lock, a later packet repeats the request. */
+  #change(key: Uint32Array, edit: (value: DataView) => boolean): void {
+    this.#locks.during(key, () => {
+      const view = this.#find(key)
+      if (view !== undefined && edit(view)) this.#maps.connections.update()
+    })
+  }
+
   #selectPart(key: Uint32Array, part: number): void {
     this.#maps.hellos.keyWords.set(key)
     this.#maps.hellos.keyWords[partWord] = part
   }
 
-  #readHello(key: Uint32Array): Pick<Opening, 'stream' | 'segments' | 'isComplete'> {
+  /** Returns undefined if a part is missing, so that nothing can be compared with it. */
+  #readHello(key: Uint32Array): Pick<Opening, 'stream' | 'segments' | 'isComplete'> | undefined {
     const { hellos } = this.#maps
     const { valueView: view, valueBytes } = hellos
     this.#selectPart(key, 0)
@@ -144,8 +171,7 @@ export class ServerNameMaps implements ServerNames {
     for (let part = 0; part < partsOf(stream); part++) {
       const at = part * hello.capacity
       this.#selectPart(key, part)
-      if (part > 0 && !hellos.lookup())
-        throw new DatapathError('ENOENT', 'a part of a hello is missing')
+      if (part > 0 && !hellos.lookup()) return undefined
       const size = Math.min(hello.capacity, stream.length - at)
       stream.set(valueBytes.subarray(hello.bytes, hello.bytes + size), at)
     }
@@ -153,11 +179,17 @@ export class ServerNameMaps implements ServerNames {
   }
 
   /** The first part comes last, because its length refers to the others. */
-  #writeHello(key: Uint32Array, stream: Uint8Array, name: string | undefined, segments: number) {
+  #writeHello(
+    key: Uint32Array,
+    stream: Uint8Array,
+    name: AllowedName | undefined,
+    segments: number,
+  ): void {
     const { hellos } = this.#maps
     const { valueView: view, valueBytes } = hellos
     view.setUint32(hello.length, stream.length, true)
-    view.setUint32(hello.name, name === undefined ? 0 : this.#sets.idOf(name), true)
+    view.setUint32(hello.name, name === undefined ? 0 : this.#sets.idOf(name.entry), true)
+    view.setUint32(hello.digest, digestOf(this.#table, name?.sent ?? ''), true)
     view.setUint32(hello.segments, segments, true)
     view.setBigUint64(
       hello.heldAt,
