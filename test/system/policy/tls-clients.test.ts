@@ -60,12 +60,12 @@ test.after.always(async () => {
   await engine?.close()
 })
 
-/** Runs a client, and returns its output. */
+/** Runs a client without a DNS server, and returns its output. */
 async function run(client: Client, container: Container, address: string, name: string, n: number) {
   const variables = Object.entries({ ...environment, NAME: name, ADDRESS: address, COUNT: n })
   const script = `export HOME=$(mktemp -d /run/client.XXXXXX)
     printf '127.0.0.1 localhost %s\\n%s %s\\n' "$(hostname)" $ADDRESS $NAME >$HOME.hosts
-    mount --bind $HOME.hosts /etc/hosts && cd ${sites.root} || exit
+    mount --bind $HOME.hosts /etc/hosts && mount --bind /dev/null /etc/resolv.conf && cd ${sites.root} || exit
     ${tlsClients[client]}`
   const { stdout, stderr } = await engine.run(
     ...['nsenter', '-t', await engine.pidOf(container), '-n', 'unshare', '-m', 'env', '-i'],
@@ -96,6 +96,15 @@ async function upcalls(): Promise<number> {
   return Number(/upcalls:(\d+)/.exec(await engine.dpctl('show'))?.[1])
 }
 
+function reportOf(container: Container): Promise<RunReport> {
+  return engine.ask(`/policy/report?container=${container}`)
+}
+
+function connectionsOf(client: Client, { lines }: RunReport): number {
+  const own = lines.filter(({ destination }) => destination === `${nameOf(client)}:443`)
+  return own.find(({ serverName }) => serverName === 'seen')?.count ?? 0
+}
+
 const [address, address6] = siteAddresses
 const cases = [
   { container: 'offloaded', at: address, hasLoss: false },
@@ -112,6 +121,7 @@ for (const { container, at, hasLoss } of cases)
       // The first connection resolves the neighbors.
       t.regex(await run('curl', container, at, nameOf('curl'), 1), /Page of/)
       const lost = hasLoss ? await loseSome(t) : undefined
+      const earlier = await reportOf(container)
       const before = await upcalls()
       await Promise.all(
         clients.map(async (client) => {
@@ -121,14 +131,13 @@ for (const { container, at, hasLoss } of cases)
       )
       const caused = (await upcalls()) - before
       for (const packets of (await lost?.()) ?? []) t.true(packets > 0)
-      const report = await engine.ask<RunReport>(`/policy/report?container=${container}`)
-      t.like(report, { isComplete: true, hasDenials: false })
-      for (const name of names) {
-        const { count: recorded = 0 } =
-          report.lines.find(
-            (line) => line.destination === `${name}:443` && line.serverName === 'seen',
-          ) ?? {}
-        t.true(recorded >= count, `${name} has ${recorded} connections`)
+      const report = await reportOf(container)
+      t.deepEqual(report.notes, [])
+      t.false(report.hasDenials, (await engine.midonet('flows', '--dropped')).stdout)
+      for (const client of clients) {
+        const recorded = connectionsOf(client, report) - connectionsOf(client, earlier)
+        // Chromium also loads its page and an icon, and opens spare connections.
+        t.is(client === 'chromium' ? Math.min(recorded, count) : recorded, count, client)
       }
       // Neighbors may be probed meanwhile. One upcall for each connection of a single client would reach this number.
       t.true(caused < count, `${caused} upcalls`)
