@@ -130,5 +130,5 @@ export async function openApplications(count: number) {
   const scope = new Scope()
   scope.own(topology)
   const url = await new LoopbackConsole(consoleApi(scope, topology, host, flows)).open(0)
-  return { url, connect, close: () => scope.close() }
+  return { url, connect, flows, close: () => scope.close() }
 }

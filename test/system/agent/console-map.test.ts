@@ -144,6 +144,30 @@ for (const width of [1440, 390])
     },
   )
 
+test.serial('the names that were sent to one address have their own boxes and rows', async (t) => {
+  const { page, flows, go } = await open(t, 1)
+  const { dnsNames, ...unchecked } =
+    flows.find(({ to, dst, cause }) => to === dst && !cause) ?? t.fail()
+  const shared = { ...unchecked, to: '44.9.0.1', dst: '44.9.0.1' }
+  const resolved = ['a.first.com']
+  flows.push(
+    { ...shared, dnsNames: resolved, serverName: 'a.first.com', connections: 1 },
+    { ...shared, dnsNames: resolved, serverName: 'b.second.com', connections: 1 },
+    { ...shared, isUnattributed: true },
+    { ...shared, port: 80, dnsNames: ['a.first.com', 'c.first.com'] },
+  )
+  await linkTo(page, 'second.com').waitFor()
+  t.is(await linkTo(page, 'Outside servers').count(), 0)
+  await go('map?selected=domain:first.com')
+  const textOf = (selector: string) => () => page.locator(selector).innerText()
+  await eventually(t, textOf('.details'), /→ a.first.com or c.first.com\s+by lookup\s+tcp 80/)
+  t.regex(await textOf('.details')(), /→ a.first.com\s+tcp 443/)
+  await go('flows?filter=44.9.0.1')
+  await eventually(t, textOf('main'), /44.9.0.1, by lookup\s+tcp 80/)
+  t.regex(await textOf('tbody')(), /b.second.com\s+44.9.0.1\s+tcp 443/)
+  t.regex(await textOf('tbody')(), /44.9.0.1\s+not attributed to a name\s+tcp 443/)
+})
+
 test.serial('new connections and peers move no box', async (t) => {
   const { page, connect } = await open(t, 1)
   const before = await placesOf(page)

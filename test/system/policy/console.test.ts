@@ -60,7 +60,7 @@ test.serial(
     await open('flows?filter=api.example.com')
     await shows(
       t,
-      /api.example.com\s+44.1.0.1\s+tcp 80\s+allowed\s+by egress entry "api.example.com:80"/,
+      /api.example.com\s+44.1.0.1, by lookup\s+tcp 80\s+allowed\s+by egress entry "api.example.com:80"/,
     )
     await shows(t, /api.example.com\s+44.1.0.1\s+tcp 81\s+✕ denied\s+not in its egress list/)
     await open('flows?filter=secret&verdict=denied')
