@@ -185,7 +185,8 @@ test.serial('the upgrade resets no connection, and the next start brings the che
   for (const index of [0, 1]) await cluster.network(index, 'net', '10.7.0.0/24')
   await cluster.network(0, 'second', '10.8.0.0/24')
   await policy(first, 'set', 'job', `${listed}:443`)
-  const lists = { plain: `${listed}:443`, tcp: `${listed}:443/tcp`, stored: '@job' }
+  const plain = `${listed}:443`
+  const lists = { plain, tcp: `${plain}/tcp`, tls: `${plain}/tls`, stored: '@job' }
   const connections = new Map<string, TLSSocket | undefined>()
   t.teardown(() => {
     for (const socket of connections.values()) socket?.destroy()
@@ -193,7 +194,8 @@ test.serial('the upgrade resets no connection, and the next start brings the che
   const runAll = async (when: string) => {
     for (const [kind, egress] of Object.entries(lists)) {
       await run(first, `${kind}-${when}`, egress)
-      connections.set(`${kind}-${when}`, await open(first, `${kind}-${when}`, other))
+      const site = kind === 'tls' ? listed : other
+      connections.set(`${kind}-${when}`, await open(first, `${kind}-${when}`, site))
     }
   }
   const assertOpen = async (when: string) => {
@@ -221,7 +223,8 @@ test.serial('the upgrade resets no connection, and the next start brings the che
     await first.mustDocker('network', 'connect', 'second', name)
   await assertOpen('after the upgrade')
   for (const name of connections.keys()) {
-    t.deepEqual(await sitesOf(first, name), [listed, other], name)
+    const before = name.startsWith('tls') ? [listed] : [listed, other]
+    t.deepEqual(await sitesOf(first, name), before, name)
     await first.mustDocker('restart', '-t', '0', name)
     t.deepEqual(
       await sitesOf(first, name),
