@@ -2,7 +2,7 @@
 import type { Datapath } from '../../datapath/datapath.ts'
 import { handshakeLimits } from '../../packet/client-hello.ts'
 import { keyOf } from '../../packet/connection.ts'
-import { isClosed } from '../../packet/connection-life.ts'
+import { connectionFlags, isClosed } from '../../packet/connection-life.ts'
 import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
 import {
@@ -39,11 +39,13 @@ export const limits = {
   /** The time for which observe mode waits for a hello, and that time if a command asks for the record. */
   observedMs: 10_000,
   observedDueMs: 2_000,
+  /** The time for which a connection can repeat its last segments after both FINs, while there is room. */
+  closedMs: 10_000,
   /** The time within which the datapath tracks a connection after the agent has sent its SYN. */
   untrackedMs: 1_000,
   /** The size from which each new connection has others examined, and their number then and at the limit. */
   sweepFrom: 128,
-  sweptEarly: 2,
+  sweptEarly: 3,
   sweptAtLimit: 64,
   /** The connections that are examined in each second. */
   sweptInTime: 64,
@@ -238,17 +240,22 @@ export class TlsTables {
 
   /** The flows of a verified connection also match its FIN, so that it can end without the agent. */
   #hasEnded(port: VirtualBridgePort, connection: TlsConnection): boolean {
-    const { datapath, now } = this.#dependencies
+    const { datapath, now, portLimit } = this.#dependencies
     const { key, phase, lastMs } = connection
     if (this.isLingering(connection)) return false
     if (phase === 'denied') return true
-    if (!isTracked(port)) return !isInFlowState(port, key)
+    const hasStayedClosed = () => {
+      connection.closedMs ??= now()
+      return (port.tls?.size ?? 0) >= portLimit || now() - connection.closedMs >= limits.closedMs
+    }
+    if (!isTracked(port)) return !isInFlowState(port, key) && hasStayedClosed()
     const src = key.subarray(ipSrcWord, ipDstWord)
     const dst = key.subarray(ipDstWord, portsWord)
     const isIpv6 = etherType(key) === etherTypeIpv6
     const tracked = keyOf(protoTcp, isIpv6, { src, dst, ports: tpPorts(key) }, undefined)
     const flags = datapath.connections?.flagsOf(port.zone.tracked, tracked)
-    return flags === undefined ? now() - lastMs >= limits.untrackedMs : isClosed(flags)
+    if (flags === undefined) return now() - lastMs >= limits.untrackedMs
+    return (flags & connectionFlags.reset) !== 0 || (isClosed(flags) && hasStayedClosed())
   }
 }
 

@@ -36,6 +36,8 @@ export interface TlsConnection {
   handshake: Handshake | undefined
   /** The time of the SYN, or of the last new bytes of the hello. */
   lastMs: number
+  /** The time at which it was first found closed. */
+  closedMs: number | undefined
 }
 
 /** The table of one port. */
@@ -99,6 +101,7 @@ export class TlsConnections {
       name: undefined,
       handshake,
       lastMs,
+      closedMs: undefined,
     }
   }
 

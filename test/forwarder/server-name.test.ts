@@ -123,7 +123,7 @@ for (const track of [true, false])
       if (!link.open(first)) t.fail(`no room for port ${port}`)
       link.fromClient({ flags: tcpRst, sequence: 101 + first.length })
     }
-    t.true(site.forwarder.tls.tables.verified().length < portConnectionLimit)
+    t.true(site.forwarder.tls.tables.verified().length <= portConnectionLimit)
     t.true(links[0]?.write(first.length, [1]))
   })
 

@@ -2,7 +2,7 @@
 import type { TestFn } from 'ava'
 import { putPolicy } from '../../driver/model/policy/policy.ts'
 import type { ForwarderDependencies } from '../../forwarder/forwarder.ts'
-import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
+import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import type { Policy } from '../../topology/policy/list.ts'
 import type { World } from '../datapath/net.ts'
 import { hello, helloMessage, records, serverNames } from './client-hello.ts'
@@ -195,6 +195,18 @@ function testDenied(test: TestFn, open: Open): void {
 }
 
 function testOpenings(test: TestFn, open: Open): void {
+  test.serial('a client can repeat its last bytes after both ends have sent a FIN', async (t) => {
+    const site = await open(both)
+    const link = new TlsLink(site)
+    const flags = tcpFin | tcpAck
+    const last = { flags, sequence: 101 + first.length, acknowledgment: 901, data: [1] }
+    t.true(link.open(first) && link.fromClient(last))
+    t.true(link.fromServer({ flags, sequence: 901, acknowledgment: 101 + first.length }))
+    site.forwarder.tls.tick()
+    t.true(link.fromClient(last))
+    t.false(link.atClient.some(isReset))
+  })
+
   test.serial(
     'each part of a hello passes at once, because the client may wait for its acknowledgment',
     async (t) => {

@@ -66,6 +66,8 @@ export class TlsSites {
     server.on('request', (request, response) => this.#serve(request, response))
     // Tests keep connections open while the agent restarts.
     server.keepAliveTimeout = 0
+    server.headersTimeout = 0
+    server.requestTimeout = 0
     this.#servers.push(server)
     await once(server.listen({ fd: bindSocket(namespace, 'tcp', address, port) }), 'listening')
   }

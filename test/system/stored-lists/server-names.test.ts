@@ -76,7 +76,7 @@ async function responds(socket: TLSSocket | undefined): Promise<boolean> {
   if (socket?.writable !== true) return false
   socket.write('GET / HTTP/1.1\r\nHost: site\r\n\r\n')
   return once(socket, 'data', { signal: AbortSignal.timeout(10_000) }).then(
-    () => true,
+    ([response]) => String(response).includes('Page of'),
     () => false,
   )
 }
