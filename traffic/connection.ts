@@ -47,7 +47,7 @@ export interface Connection {
   /** Present if the start of the connections was read. Each then counts as one packet. */
   readonly hello?: Hello | undefined
   /**
-   * Present for the sensor's counts of such connections, which cannot tell the names of one address apart.
+   * Present for the sensor's counts of such connections, which do not distinguish the names of one address.
    * `earlierHello` is the last one that has passed, if all packets belong to connections of earlier events.
    */
   readonly unattributed?: { readonly earlierHello: Hello | undefined }

@@ -50,7 +50,7 @@ export class NameQuota {
   }
 }
 
-/** Returns the fields by which the history tells the lines of a connection's two events apart. */
+/** Returns the fields by which the history distinguishes the lines of a connection's two events. */
 export function serverNameFields({
   server,
   verdict,
