@@ -1,5 +1,5 @@
 /**
- * A property test of entries with `/tls`. A container sends arbitrary pieces of several streams to a server that has a
+ * A property test of the check of server names. A container sends arbitrary pieces of several streams to a server that has a
  * listed and an unlisted site, and it can make a segment get lost after the check. The server accepts everything that
  * some TCP stack does. Its stream may never have any name but the listed one.
  */
@@ -159,22 +159,25 @@ export function testHostileTls(
   title = '',
 ): void {
   test.serial(
-    `${title}a hostile port reaches no site but that of its /tls entry (SEED=${seed})`,
+    `${title}a hostile port reaches no site but that of its entry (SEED=${seed})`,
     async (t) => {
       t.timeout(900_000)
       let served = 0
+      let connections = 0
       const property = fc.asyncProperty(
         anyCase,
         async ({ family, entry, ingress, prefersNewBytes, steps }) => {
           const site = await Site.open((plan) => {
             plan.network(1)
             plan.uplink()
-            plan.container(hostile, { policy: { egress: [`${entry}:443/tls`], ingress } })
+            plan.container(hostile, { policy: { egress: [`${entry}:443`], ingress } })
           }, world())
           site.setResolved(hostile, entry, Object.values(serverAt))
+          site.forwarder.tls.tick()
           // A denial ends a connection, so the later steps also run without the first ones.
-          for (const [port, first] of [0, 1, 2].entries()) {
-            const link = new TlsLink(site, family, 40_000 + port)
+          for (const first of [0, 1, 2]) {
+            // The kernel remembers the hellos of earlier cases for some time.
+            const link = new TlsLink(site, family, 10_000 + (connections++ % 50_000))
             const server = new Server(prefersNewBytes)
             const send = (sent: Sent, isEarly = false) => {
               link.fromClient(sent)
