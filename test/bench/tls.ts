@@ -10,7 +10,7 @@ import { recordedName } from '../isolation/recorded-hellos.ts'
 import { lookUp, MockUpstream, setResolvers } from '../lab/dns-upstream.ts'
 import { Engine, outsideAddress } from '../lab/engine.ts'
 import { waitFor } from '../wait.ts'
-import { client, compare, type Measure, type Pair, row } from './docker.ts'
+import { client, compare, type Measure, oneCpu, type Pair, row } from './docker.ts'
 import type { Row } from './row.ts'
 
 const site = recordedName
@@ -103,16 +103,19 @@ stream {
 }`
   writeFileSync(join(dir, 'nginx.conf'), nginx)
   writeFileSync(join(dir, 'proxy.conf'), proxy)
+  // The clients share the host's address, so one would get the port of another's closed connection, and wait.
+  await engine.outside('sysctl', '-qw', 'net.ipv4.tcp_max_tw_buckets=0')
   const outside = ['ip', 'netns', 'exec', 'outside'] as const
-  engine.spawn(...outside, process.execPath, load, 'answer', address, '443')
+  // All share one CPU, because the time to wake another would hide the cost of a connection.
+  engine.spawn(...outside, ...oneCpu, process.execPath, load, 'answer', address, '443')
   engine.spawn(...outside, 'nginx', '-e', 'stderr', '-c', join(dir, 'nginx.conf'))
-  engine.spawn('nginx', '-e', 'stderr', '-c', join(dir, 'proxy.conf'))
+  engine.spawn(...oneCpu, 'nginx', '-e', 'stderr', '-c', join(dir, 'proxy.conf'))
 }
 
 /** Opens some connections, and returns their rate. */
 function connect(engine: Engine, pair: Pair, connections: number): Promise<string> {
   const words = [load, 'ask', pair.address, '443', String(connections)]
-  return client(engine, pair, process.execPath, ...words)
+  return client(engine, pair, ...oneCpu, process.execPath, ...words)
 }
 
 async function countUpcalls(engine: Engine, pair: Pair): Promise<number> {
