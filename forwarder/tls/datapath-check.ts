@@ -53,7 +53,8 @@ export class DatapathCheck {
     if (connection.phase === 'opening') return this.#readClient(packet, connection, names)
     if ((segment.flags & tcpSyn) !== 0) return unfit
     if (this.keepsName(port.zone, context.key, names)) return pass
-    const [toServer, toClient] = [buildAbort(context.packet), buildRejection(context.packet)]
+    const toServer = buildAbort(context.packet)
+    const toClient = buildRejection(context.packet)
     return { kind: 'stop', reason: 'rule-reject', toServer, toClient }
   }
 

@@ -115,13 +115,19 @@ export const scratch = {
 export const serverNameShapes = {
   names: { name: 'names', type: 'prefix', keySize: nameKey.size, valueSize: 4, count: 131_072 },
   hellos: {
-    ...{ name: 'hellos', type: 'hash' },
-    ...{ keySize: helloKey.size, valueSize: hello.size, count: 32 * zoneLimits.hellos },
+    name: 'hellos',
+    type: 'hash',
+    keySize: helloKey.size,
+    valueSize: hello.size,
+    count: 32 * zoneLimits.hellos,
   },
   locks: { name: 'locks', type: 'hash', keySize: helloKey.size, valueSize: 4, count: portsMax },
   sent: {
-    ...{ name: 'sent', type: 'hash' },
-    ...{ keySize: sentKey.size, valueSize: sentValue.size, count: 32 * zoneLimits.records },
+    name: 'sent',
+    type: 'hash',
+    keySize: sentKey.size,
+    valueSize: sentValue.size,
+    count: 32 * zoneLimits.records,
   },
   nameUse: { name: 'nameUse', type: 'hash', keySize: 4, valueSize: nameUse.size, count: portsMax },
   scratch: { name: 'scratch', type: 'perCpu', keySize: 4, valueSize: scratch.size, count: 1 },

@@ -19,7 +19,7 @@ const limits = {
   remembered: 65_536,
 } as const
 
-/** The text of a key that stands for the id of a name. */
+/** Returns the text of the key for the id of a name. */
 const idText = (id: number): Uint8Array => new Uint8Array(Uint32Array.of(idMark, id).buffer)
 
 /** Returns the text of a name's key, or undefined if it does not fit. The agent then checks each such hello. */

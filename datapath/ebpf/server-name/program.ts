@@ -153,7 +153,9 @@ function emitLock(a: Assembler, otherwise: string): void {
 
 /** Finds the payload, and leaves its size in r2. It implements `readSegment` in packet/segment.ts. */
 function emitLengths(a: Assembler): void {
-  const [ipv6, measured, exact] = [a.unique('ipv6'), a.unique('measured'), a.unique('exact')]
+  const ipv6 = a.unique('ipv6')
+  const measured = a.unique('measured')
+  const exact = a.unique('exact')
   a.load(u32, r2, memory, headerField.l3)
   loadBytes(a, 6, '.ask')
   a.load(u32, r1, memory, headerField.kind)

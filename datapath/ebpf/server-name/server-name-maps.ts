@@ -275,7 +275,8 @@ function msOf(view: DataView, at: number): number {
 }
 
 function readSent({ keys, values }: Batch, index: number, nowMs: number): SentName {
-  const [keyAt, at] = [index * sentKey.size, index * sentValue.size]
+  const keyAt = index * sentKey.size
+  const at = index * sentValue.size
   const key = createKey()
   const addresses = (keyAt + sentKey.addresses) / 4
   key.set(keys.words.subarray(addresses, addresses + portsWord - ipSrcWord), ipSrcWord)

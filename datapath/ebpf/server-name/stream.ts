@@ -56,7 +56,8 @@ export function emitStream(a: Assembler): void {
 
 /** Runs `emit` with r0 and r4 at the same offset of `held` and of `scratch`, for each step of the held bytes. */
 function forEachStep(a: Assembler, emit: () => void): void {
-  const [again, done] = [a.unique('step'), a.unique('stepped')]
+  const again = a.unique('step')
+  const done = a.unique('stepped')
   a.mov(r5, 0)
   a.label(again)
   a.load(u32, r1, memory, lengthAt)
