@@ -1,4 +1,4 @@
-"""Sends bytes to port 443 with sendfile, and then overwrites the pages that the packets refer to."""
+"""Sends bytes to port 443 with sendfile, and then overwrites the pages of the packets."""
 import os
 import socket
 import sys
