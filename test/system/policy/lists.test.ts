@@ -380,7 +380,10 @@ scenario('a forbidden first connection sends no packet, also when Docker starts'
 scenario('basics: inspect names the traffic that needs the agent', async (t) => {
   const needs = async (name: string) => (await engine.midonet('inspect', name)).stdout
   await start('client', { egress: 'api.example.com:443/tls' })
-  t.regex(await needs('client'), /TLS server name/)
+  t.regex(
+    await needs('client'),
+    /for DNS lookups, and the first connection to each resolved address\n/,
+  )
   const twin = ['--subnet', '10.2.0.0/24', '--ipam-driver', 'midonet']
   await network('twin', ...twin, '--ipam-opt', 'org.midonet.space=twin')
   await engine.sleeper('tenant', 'twin')
