@@ -166,7 +166,9 @@ test.serial(
     const denied = `fronted > ${plain} 443/tcp refused`
     t.deepEqual(await flowsOf('fronted'), [denied])
     await shakeHands(namespace, checked)
-    t.deepEqual(await flowsOf('fronted'), [`fronted > ${checked} 443/tcp passed`, denied])
+    // The kernel counts the packets of both connections together, so their line has neither name.
+    const [packets, allowed] = [site, checked].map((to) => `fronted > ${to} 443/tcp passed`)
+    t.deepEqual(await flowsOf('fronted'), [packets, allowed, denied])
   },
 )
 
