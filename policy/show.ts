@@ -14,22 +14,16 @@ import { addressOf } from '../topology/cidr.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import { hostNamer } from '../topology/host-name.ts'
 import type { Endpoint, Network } from '../topology/model.ts'
-import {
-  containerPeerOf,
-  type Direction,
-  matchesName,
-  type Peer,
-  parseEntry,
-} from '../topology/policy/entry.ts'
+import { containerPeerOf, type Direction, type Peer, parseEntry } from '../topology/policy/entry.ts'
 import { hostGroupId, peerGroupId } from '../topology/policy/ids.ts'
 import { findBypassed, hasLongList, sharedEntriesOf } from '../topology/policy/in-force.ts'
 import { referencesIn } from '../topology/policy/list.ts'
 import { checkedPortsOf } from '../topology/policy/name-check.ts'
-import { localityOf, mayOpen } from '../topology/policy/names.ts'
+import { localityOf, mayOpen, patternsMatching } from '../topology/policy/names.ts'
 import { storedListOf } from '../topology/policy/stored.ts'
 import { referrers } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
-import type { Lookups } from './dns/lookups.ts'
+import type { Lookups, ResolvedName } from './dns/lookups.ts'
 
 /** The number of matches that are listed for one entry. */
 const matchesMax = 64
@@ -88,8 +82,9 @@ export function listPolicies(
     if (network === undefined) return []
     const around = owners.get(network.id) ?? ownersAround(dependencies, network)
     owners.set(network.id, around)
+    const resolved = byPattern(dependencies.lookups.resolvedBy(endpoint.id))
     const describe = (direction: Direction) =>
-      describeList(dependencies, { endpoint, network, owners: around }, direction)
+      describeList(dependencies, { endpoint, network, owners: around, resolved }, direction)
     const container = displayName(id, names)
     const facts = {
       networkName: (id: string) => names.get(id),
@@ -242,6 +237,19 @@ interface Place {
   readonly endpoint: Endpoint
   readonly network: Network
   readonly owners: ReadonlyMap<string, string>
+  /** The container's lookups, by the names of the entries that would match them. */
+  readonly resolved: ReadonlyMap<string, readonly ResolvedName[]>
+}
+
+function byPattern(all: readonly ResolvedName[]): Place['resolved'] {
+  const found = new Map<string, ResolvedName[]>()
+  for (const resolved of all)
+    for (const pattern of patternsMatching(resolved.name)) {
+      const matches = found.get(pattern) ?? []
+      found.set(pattern, matches)
+      matches.push(resolved)
+    }
+  return found
 }
 
 /** Reads the groups that the rules use, so that the result is what the datapath enforces. */
@@ -266,9 +274,7 @@ function matchesOf(dependencies: ShowDependencies, place: Place, peer: Peer): Ma
   }
   if (peer.kind !== 'dns' || endpoint.host !== dependencies.hostId) return undefined
   const own = dependencies.hostAddresses()
-  return dependencies.lookups
-    .resolvedBy(endpoint.id)
-    .filter(({ name }) => matchesName(peer.name, name))
+  return (place.resolved.get(peer.name) ?? [])
     .filter(({ address }) => mayOpen(peer.name, address, localityOf(reader, own, address)))
     .map(({ address, name }) => ({ address, name }))
     .reverse()

@@ -24,6 +24,9 @@ export const dnsProblems = {
   'dns-upstream-silent': ({ servers, origin }: { servers: string; origin: string }) =>
     `no DNS server of ${origin} responds (${servers}), so the DNS proxy cannot resolve external names with them; ` +
     'check that the host reaches them, or name others',
+  'dns-query-unsent': ({ reason }: Failure) =>
+    `lookups have failed, because the agent cannot send their queries: ${reason}; raise its limit of open files, ` +
+    'or free memory on the host',
   'dns-proxy-unreachable': ({ container, server }: { container: string; server: string }) =>
     `container ${container} has no IPv4 address, so it cannot reach the DNS proxy's IPv4 address; ` +
     `create it again with --dns ${server}`,
@@ -42,7 +45,7 @@ export const dnsProblems = {
       : `container ${container} can look up any name despite its egress list, because this version of Docker lets ` +
         `queries leave an internal network (CVE-2024-29018); create it again with --dns ${server}, or upgrade Docker`,
   'dns-address-limit': ({ container, limit }: { container: string; limit: number }) =>
-    `container ${container} has open connections to ${limit} resolved addresses, so its lookups of further ` +
+    `container ${container} has ${limit} resolved addresses and too many of them in use, so its lookups of further ` +
     'addresses fail; allow subnets or internet in its egress list instead of names',
   'dns-lookup-timeout': ({ container }: { container: string }) =>
     `a lookup of container ${container} failed, because its addresses were not allowed in time; look for a flood ` +

@@ -80,6 +80,6 @@ export const shareProblems = {
     `the proxy for IPv6 clients of ${listOf(p)} is full, so the client with the most connections loses some; ` +
     'give the network IPv6 with --ipv6, which needs no proxy for other machines',
   'dns-limit': (p: Ports) =>
-    `the DNS proxy drops queries of ${listOf(p)}, which sent too many at once; stop the flood, or cache the ` +
-    'answers in the container',
+    `the DNS proxy drops queries of ${listOf(p)}, which sent too many at once; stop the flood, or ` +
+    'let the program reuse its connections',
 } satisfies Catalog

@@ -3,7 +3,7 @@
  * group. Removing an address cuts its connections, so only the worker removes one, after it has found none. A client
  * may never look a name up again, so an address also stays while it is used or its name still resolves to it.
  *
- *   lookup ──▶ unconfirmed ── the worker has opened it ──▶ open ── expired or oldest ──▶ leaving ── unused ──▶ removed
+ *   lookup ──▶ unconfirmed ── the worker has opened it ──▶ open ── expired, evicted ───▶ leaving ── unused ──▶ removed
  *                 ▲  ▲                                       │                              │
  *                 │  └──── a new group, or a new list ───────┘                              │
  *                 └─────── in use, looked up again, or no response from the worker ─────────┘
@@ -21,7 +21,15 @@ import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import { errorMessage } from '../../values/error.ts'
-import { AddressFile, type AddressLine, type NameExpiry } from './address-file.ts'
+import {
+  AddressFile,
+  type AddressLine,
+  type FileLine,
+  isAliasLine,
+  type NameExpiry,
+} from './address-file.ts'
+import { Aliases } from './aliases.ts'
+import { chooseEvicted, isExpired } from './eviction.ts'
 import type { ResolvedName } from './lookups.ts'
 
 /** The limits of stored addresses. */
@@ -31,6 +39,8 @@ export const limits = {
   reserve: 256,
   /** The number of addresses that one eviction examines. */
   batch: 1_024,
+  /** An eviction spares the addresses that were used within this time, unless a lookup is waiting for room. */
+  inUseMs: 60_000,
   namesPerAddress: 16,
   /** The names that one sweep resolves again for an endpoint, in all and at a time. The others wait for their turn. */
   rechecks: 256,
@@ -85,6 +95,7 @@ interface Stored extends Releasable {
 
 /** The addresses of all endpoints. */
 export class ResolvedAddresses {
+  readonly aliases = new Aliases((lines) => this.#file.append(lines))
   /** By endpoint and address, the least recently resolved first. */
   readonly #tables = new Map<string, Map<string, Stored>>()
   /** The names of the removed addresses that were allowed, by endpoint and address, the oldest first. */
@@ -115,13 +126,13 @@ export class ResolvedAddresses {
       pass: () => this.#sweep(),
     })
     this.#file = new AddressFile(scope, path, {
-      current: () => this.#all().map(lineOf),
+      current: () => [...this.#all().map(lineOf), ...this.aliases.lines()],
       restore: (lines) => this.#restore(lines),
     })
   }
 
   endpoints(): readonly string[] {
-    return [...this.#tables.keys()]
+    return [...new Set([...this.#tables.keys(), ...this.aliases.endpoints()])]
   }
 
   /** Returns what a new worker must know before it adopts flows. */
@@ -178,7 +189,8 @@ export class ResolvedAddresses {
   forget(endpoint: string): void {
     this.full.delete(endpoint)
     this.#expired.delete(endpoint)
-    if (this.#tables.delete(endpoint)) this.#file.append([[endpoint]])
+    const hadAliases = this.aliases.forget(endpoint)
+    if (this.#tables.delete(endpoint) || hadAliases) this.#file.append([[endpoint]])
   }
 
   /** Makes the next lookups of an endpoint call the worker, which drops its copy when the egress list changes. */
@@ -235,17 +247,24 @@ export class ResolvedAddresses {
   }
 
   /** Adds the addresses of a file. Those that this agent has resolved meanwhile are newer. */
-  #restore(lines: readonly AddressLine[]): void {
+  #restore(lines: readonly FileLine[]): void {
     const newer = this.#all()
     this.#tables.clear()
-    for (const [port, address, groups, names] of lines)
-      if (address === undefined) this.#tables.delete(port)
-      else if (groups === undefined) this.#tables.get(port)?.delete(address)
-      else Object.assign(this.#touch(port, address), { groups, names })
+    for (const line of lines)
+      if (isAliasLine(line)) this.aliases.put(line)
+      else this.#restoreAddress(line)
     for (const stored of newer) {
       this.#touch(stored.port, stored.address)
       this.#tables.get(stored.port)?.set(stored.address, stored)
     }
+  }
+
+  #restoreAddress([port, address, groups, names]: AddressLine): void {
+    if (address === undefined) {
+      this.#tables.delete(port)
+      this.aliases.forget(port)
+    } else if (groups === undefined) this.#tables.get(port)?.delete(address)
+    else Object.assign(this.#touch(port, address), { groups, names })
   }
 
   /** Removes the expired addresses that are not in use, unless their names still resolve to them. */
@@ -313,18 +332,24 @@ export class ResolvedAddresses {
   }
 
   #hasRoom(endpoint: string, grants: readonly Grant[]): boolean {
+    const room = this.#roomAfter(endpoint, grants)
+    if (room < limits.reserve) void this.#evict(endpoint)
+    return room >= 0
+  }
+
+  /** Returns the room that new addresses would leave. Known ones need none. */
+  #roomAfter(endpoint: string, grants: readonly Grant[]): number {
     const table = this.#tables.get(endpoint)
     const added = grants.filter(({ address }) => table?.has(address) !== true).length
-    const room = limits.perEndpoint - (table?.size ?? 0) - added
-    if (added > 0 && room < limits.reserve) void this.#evict(endpoint)
-    return added === 0 || room >= 0
+    return added === 0 ? Number.POSITIVE_INFINITY : limits.perEndpoint - (table?.size ?? 0) - added
   }
 
   async #addLater(endpoint: string, name: string, grants: readonly Grant[]): Promise<boolean> {
-    for (let examined = 0; examined < limits.perEndpoint; examined += limits.batch) {
-      await this.#evict(endpoint)
+    // The first eviction is the one that is running already.
+    for (let examined = 0; examined <= limits.perEndpoint; examined += limits.batch) {
+      await this.#evict(endpoint, 0)
       if (!this.#tables.has(endpoint)) return false
-      if (this.#hasRoom(endpoint, grants)) return this.#store(endpoint, name, grants)
+      if (this.#roomAfter(endpoint, grants) >= 0) return this.#store(endpoint, name, grants)
     }
     this.full.add(endpoint)
     return false
@@ -384,11 +409,12 @@ export class ResolvedAddresses {
     return stored
   }
 
-  #evict(endpoint: string): Promise<void> {
-    const oldest = () => [...(this.#tables.get(endpoint)?.values() ?? [])].slice(0, limits.batch)
+  #evict(endpoint: string, idleMs: number = limits.inUseMs): Promise<void> {
+    const choose = () =>
+      chooseEvicted([...(this.#tables.get(endpoint)?.values() ?? [])]).slice(0, limits.batch)
     const evicting =
       this.#evicting.get(endpoint) ??
-      this.#release(oldest, 0)
+      this.#release(choose, idleMs)
         .catch((error) =>
           this.#scope.warn(`cannot evict resolved addresses: ${errorMessage(error)}`),
         )
@@ -453,10 +479,6 @@ export class ResolvedAddresses {
       names.map(([name]) => name),
     )
   }
-}
-
-function isExpired({ names }: Stored): boolean {
-  return names.every(([, expiresMs]) => expiresMs <= Date.now())
 }
 
 function questionOf(name: string, address: string): string {

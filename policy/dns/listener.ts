@@ -11,6 +11,8 @@ import { framed, limits as messageLimits } from './message.ts'
 export const limits = {
   /** Queries and TCP connections per second. Further ones are dropped. */
   rate: 1_000,
+  /** The answers from the cache that count as one query. */
+  cachedPerQuery: 5,
   /** At this rate, the sockets are closed for the rest of the second, so that the kernel does the dropping. */
   floodRate: 2_000,
   connections: 32,
@@ -27,26 +29,48 @@ export class Quota {
   connections = 0
   readonly #warn: (reason: string) => void
   readonly #onFlood: ((leftMs: number) => void) | undefined
+  readonly #now: () => number
   #secondEndMs = 0
   #count = 0
+  #cached = 0
+  #state: 'within' | 'dropping' | 'flooding' = 'within'
 
   /** `onFlood` receives the rest of the second in which the client has reached the flood rate. */
-  constructor(warn: (reason: string) => void, onFlood?: (leftMs: number) => void) {
+  constructor(
+    warn: (reason: string) => void,
+    onFlood?: (leftMs: number) => void,
+    now = () => performance.now(),
+  ) {
     this.#warn = warn
     this.#onFlood = onFlood
+    this.#now = now
   }
 
   /** Counts a query or a connection, and returns whether it is within the rate. */
   admit(): boolean {
-    const nowMs = performance.now()
+    const nowMs = this.#now()
     if (nowMs >= this.#secondEndMs) {
       this.#secondEndMs = nowMs + 1000
       this.#count = 0
+      this.#cached = 0
+      this.#state = 'within'
     }
-    if (++this.#count === limits.floodRate) this.#onFlood?.(this.#secondEndMs - nowMs)
-    if (this.#count === limits.rate + 1)
+    const used = ++this.#count + this.#cached / limits.cachedPerQuery
+    if (used > limits.rate && this.#state === 'within') {
+      this.#state = 'dropping'
       this.#warn(`its queries beyond ${limits.rate} per second are dropped`)
-    return this.#count <= limits.rate
+    }
+    if (used >= limits.floodRate && this.#state === 'dropping') {
+      this.#state = 'flooding'
+      this.#onFlood?.(this.#secondEndMs - nowMs)
+    }
+    return used <= limits.rate
+  }
+
+  /** Records that the cache has answered an admitted query. */
+  noteCached(): void {
+    this.#count--
+    this.#cached++
   }
 
   hasFreeConnection(): boolean {
@@ -67,7 +91,13 @@ export interface ListenerDependencies {
   readonly addresses: readonly string[]
   /** Returns the descriptor of a bound socket. */
   bind(protocol: 'udp' | 'tcp', address: string): number
-  respond(message: Buffer, transport: 'udp' | 'tcp', source: string): Promise<Buffer | undefined>
+  /** Calls `onCached` if the answer comes from a cache. */
+  respond(
+    message: Buffer,
+    transport: 'udp' | 'tcp',
+    source: string,
+    onCached: () => void,
+  ): Promise<Buffer | undefined>
   /** Set if several clients share the sockets. A source without a quota is ignored. */
   readonly quotaOf?: (source: string) => Quota | undefined
   /** Reports that the sockets cannot be used any more. */
@@ -144,10 +174,13 @@ export class Listener {
   }
 
   #respond(message: Buffer, transport: 'udp' | 'tcp', source: string): Promise<Buffer | undefined> {
-    return this.#dependencies.respond(message, transport, source).catch((error: unknown) => {
-      this.#dependencies.warn(errorMessage(error))
-      return undefined
-    })
+    const onCached = () => this.#quotaOf(source)?.noteCached()
+    return this.#dependencies
+      .respond(message, transport, source, onCached)
+      .catch((error: unknown) => {
+        this.#dependencies.warn(errorMessage(error))
+        return undefined
+      })
   }
 
   #accept(socket: Socket): void {

@@ -39,6 +39,7 @@ export const types = {
   a: 1,
   ns: 2,
   cname: 5,
+  soa: 6,
   ptr: 12,
   aaaa: 28,
   opt: 41,
@@ -49,6 +50,7 @@ export const types = {
 const headerSize = 12
 const classIn = 1
 const flags = { response: 0x8000, opcode: 0x7800, rcode: 0x000f } as const
+const dnssecFlags = dns.AUTHENTIC_DATA | dns.CHECKING_DISABLED
 /** An OPT record without options that offers `udpSize`. */
 const optRecord = Buffer.of(0, 0, types.opt, limits.udpSize >> 8, limits.udpSize, 0, 0, 0, 0, 0, 0)
 /** The bytes that are written as `\DDD` (RFC 1035, section 5.1), so that different names never look alike as text. */
@@ -131,6 +133,11 @@ export function readQuery(message: Buffer): DnsQuery | undefined {
   }
 }
 
+/** Returns a text that is equal for the queries that `buildQuery` turns into the same question. */
+export function questionOf({ name, type, head, isDnssecOk }: DnsQuery): string {
+  return `${name} ${type} ${head.readUInt16BE(2) & dnssecFlags} ${isDnssecOk}`
+}
+
 /** Builds the query for an upstream server, with the flags AD, CD and DO of a client's query. */
 export function buildQuery(
   id: number,
@@ -143,7 +150,7 @@ export function buildQuery(
     const text = label.replaceAll(/\\(\d{3})/g, (_, code) => String.fromCharCode(Number(code)))
     return [Buffer.of(text.length), Buffer.from(text, 'latin1')]
   })
-  const dnssec = (client?.head.readUInt16BE(2) ?? 0) & (dns.AUTHENTIC_DATA | dns.CHECKING_DISABLED)
+  const dnssec = (client?.head.readUInt16BE(2) ?? 0) & dnssecFlags
   const header = dns.encode({ id, type: 'query', flags: dns.RECURSION_DESIRED | dnssec })
   const query = Buffer.concat([header, ...labels, Buffer.of(0, type >> 8, type, 0, classIn)])
   query.writeUInt16BE(1, 4)
@@ -195,6 +202,31 @@ export function readAnswer(bytes: Buffer, query: Buffer): Answer | undefined {
   const type = rcode === rcodes.ok ? query.readUInt16BE(asked.end) : 0
   const chain = followChain(bytes, records.slice(0, answerCount), asked.name, type)
   return { ...empty, ...chain, records, answerCount }
+}
+
+/** Returns the seconds for which an answer may be cached. A negative one needs an SOA record (RFC 2308 section 5). */
+export function lifetimeOf(answer: Answer, negativeS: number): number {
+  const { records, answerCount, aliases, bytes } = answer
+  const shortestS = Math.min(...records.map(({ ttlS }) => ttlS))
+  if (answer.rcode === rcodes.ok && answerCount > aliases.length) return shortestS
+  const soa = records.slice(answerCount).find(({ type }) => type === types.soa)
+  // Its last field is the TTL of negative answers.
+  return soa === undefined ? 0 : Math.min(shortestS, bytes.readUInt32BE(soa.end - 4), negativeS)
+}
+
+/** Returns an answer as it is after some seconds of its lifetime. */
+export function agedBy(answer: Answer, seconds: number): Answer {
+  const age = <Part extends { readonly ttlS: number }>(part: Part): Part => ({
+    ...part,
+    ttlS: part.ttlS - seconds,
+  })
+  const { aliases, addresses, records } = answer
+  return {
+    ...answer,
+    aliases: aliases.map(age),
+    addresses: addresses.map(age),
+    records: records.map(age),
+  }
 }
 
 /** Returns whether a server has failed or refused to answer, so that the next one is asked. */

@@ -127,6 +127,12 @@ export class DnsProxy implements Lookups {
       judgeOfMember: (id) => members.judgeOf(id, dependencies.servers.of(id)),
       upstreamOf: (id) => dependencies.servers.of(id),
       addresses: { add: (id, name, grants) => this.#add(id, name, grants) },
+      aliases: {
+        // An answer may arrive after its container has gone.
+        add: (id, ...answer) => this.#clients.has(id) && addresses.aliases.add(id, ...answer),
+        patternsOf: (id, name) => addresses.aliases.patternsOf(id, name),
+      },
+      now: () => scope.clock.now(),
       localityOf: (address) =>
         localityOf(
           dependencies.store,
@@ -135,6 +141,7 @@ export class DnsProxy implements Lookups {
         ),
       report: (query) => this.queries.emit(query),
       onTimeout: (id) => this.#timedOut.note(id, scope.clock.now()),
+      onBusy: (id) => this.#noteLimit(id, 'it has too many unanswered queries'),
     }
     const isLinkLost = () => this.#namespace !== undefined && links.find(linkName)?.up !== true
     this.#loop = scope.loop({
@@ -370,9 +377,7 @@ export class DnsProxy implements Lookups {
     const client = this.#clients.get(id)
     // The sockets stay open, so that a changed list loses no query.
     if (client !== undefined && `${client.plan.aliases}` === `${aliases}`) {
-      client.resolver = new Resolver(this.#shared, id, plan.policy, plan.mtu).inherit(
-        client.resolver,
-      )
+      client.resolver = new Resolver(this.#shared, id, plan.policy, plan.mtu)
       client.plan = plan
     }
     return true
@@ -437,6 +442,16 @@ export class DnsProxy implements Lookups {
     return errors
   }
 
+  #warn(id: string, reason: string): void {
+    const container = displayName(id, this.#dependencies.names)
+    this.#scope.warn(`the DNS proxy cannot serve container ${container}: ${reason}`)
+  }
+
+  #noteLimit(id: string, reason: string): void {
+    this.#limited.note(id, this.#scope.clock.now())
+    this.#warn(id, reason)
+  }
+
   #listen(namespace: ServiceNamespace, id: string, plan: ClientPlan): Client {
     const { aliases, policy, mtu } = plan
     for (const alias of aliases) {
@@ -444,24 +459,16 @@ export class DnsProxy implements Lookups {
       namespace.links.addAddress(innerName, hostCidr(alias))
     }
     const resolver = new Resolver(this.#shared, id, policy, mtu)
-    const warn = (reason: string) =>
-      this.#scope.warn(
-        `the DNS proxy cannot serve container ${displayName(id, this.#dependencies.names)}: ${reason}`,
-      )
-    const limited = (reason: string) => {
-      this.#limited.note(id, this.#scope.clock.now())
-      warn(reason)
-    }
+    const warn = (reason: string) => this.#warn(id, reason)
     const listener = new Listener({
       warn,
-      limited,
+      limited: (reason) => this.#noteLimit(id, reason),
       addresses: aliases,
       bind: (protocol, address) => namespace.bind(protocol, address, dnsPort),
-      async respond(message, transport) {
+      async respond(message, transport, _, onCached) {
         // A client would cache the denial of a name that its list may yet allow.
         if (client.plan.isHeld) return buildFailure(message)
-        if (client.resolver.isBusy) limited('it has too many unanswered queries')
-        return client.resolver.respond(message, transport)
+        return client.resolver.respond(message, transport, onCached)
       },
       failed: (error) => {
         this.#clients.delete(id)

@@ -1,4 +1,5 @@
 /** The decisions about one container's queries, from the received message to the response. */
+import { randomBytes } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
 import { orAfter } from '../../runtime/wait.ts'
 import type { PolicyEntry } from '../../topology/policy/entry.ts'
@@ -12,6 +13,8 @@ import {
   resolvesAnyName,
 } from '../../topology/policy/names.ts'
 import type { ResolvedAddresses } from './addresses.ts'
+import type { Aliases } from './aliases.ts'
+import { AnswerCache } from './cache.ts'
 import type { JudgedQuery } from './lookups.ts'
 import {
   type Answer,
@@ -22,6 +25,7 @@ import {
   type DnsQuery,
   isRelayable,
   limits as messageLimits,
+  questionOf,
   rcodes,
   readQuery,
   responseSize,
@@ -41,9 +45,9 @@ export const limits = {
   confirmMs: 5_000,
   /** The same in observe mode, which then sends the answer anyway. */
   observedConfirmMs: 1_000,
-  /** The CNAME targets that are remembered, and the shortest time for which each is. */
-  aliases: 1_024,
-  aliasMs: 5_000,
+  /** The denied names that are remembered, and the time within which a client appends its search domains to one. */
+  denied: 256,
+  searchMs: 30_000,
 } as const
 
 /**
@@ -57,17 +61,35 @@ const listedTypes: ReadonlySet<number> = new Set([
 
 /** What the resolvers of all containers share. */
 export interface ResolverDependencies {
-  upstreamOf(endpoint: string): Pick<Upstream, 'ask' | 'relay'>
+  upstreamOf(endpoint: string): Pick<Upstream, 'ask' | 'relay' | 'servers'>
   /** For a member of security groups, returns a function that gives the servers that it may ask. */
   judgeOfMember(
     endpoint: string,
   ): ((transport: Transport) => Promise<readonly Server[]>) | undefined
   readonly addresses: Pick<ResolvedAddresses, 'add'>
+  readonly aliases: Pick<Aliases, 'add' | 'patternsOf'>
+  /** A monotonic clock in milliseconds. */
+  now(): number
   localityOf(address: string): Locality
   report(query: JudgedQuery): void
   /** Called when a lookup fails because its addresses were not allowed in time. */
   onTimeout(endpoint: string): void
+  /** Called when a lookup fails because too many are in progress. */
+  onBusy(endpoint: string): void
 }
+
+/** A received query. */
+interface Request {
+  readonly message: Buffer
+  readonly query: DnsQuery
+  readonly transport: Transport
+  readonly onCached: () => void
+  /** The servers that a member may ask. A member has no list. */
+  readonly servers?: readonly Server[]
+}
+
+/** A label that no zone has, so that only a wildcard record answers for it. */
+const unknownLabel = randomBytes(10).toString('hex')
 
 /** The resolver of one endpoint. */
 export class Resolver {
@@ -79,10 +101,10 @@ export class Resolver {
   /** Whether queries and answers pass unchanged, because no egress list is enforced. */
   readonly #isTransparent: boolean
   readonly #udpSize: number
-  /** The targets of allowed names, with the DNS entries that they inherit and the end of each. */
-  readonly #aliases = new LRUCache<string, Map<string, number>>({
-    // Unlike `max`, this allocates nothing in advance, and each container has a resolver.
-    maxSize: limits.aliases,
+  readonly #cache: AnswerCache
+  /** The time of each name's last denial. Unlike `max`, `maxSize` allocates nothing in advance. */
+  readonly #deniedMs = new LRUCache<string, number>({
+    maxSize: limits.denied,
     sizeCalculation: () => 1,
   })
   #inFlight = 0
@@ -96,6 +118,7 @@ export class Resolver {
   ) {
     this.#dependencies = dependencies
     this.#endpoint = endpoint
+    this.#cache = new AnswerCache(dependencies.now)
     this.#egress = entriesOf(policy, 'egress')
     const isOpen = policy?.egress === undefined || resolvesAnyName(this.#egress)
     this.#otherwise = isOpen ? 'allowed' : policy.observes === true ? 'observed' : 'denied'
@@ -104,47 +127,34 @@ export class Resolver {
     this.#udpSize = Math.min(this.#isTransparent ? relayedUdpSize : udpSize, mtu - headersSize)
   }
 
-  /** Takes over the CNAME targets of the entries that a changed policy has kept. */
-  inherit(previous: Resolver): this {
-    for (const [name, ends] of [...previous.#aliases.entries()].reverse())
-      this.#aliases.set(
-        name,
-        new Map([...ends].filter(([pattern]) => patternsIn(this.#egress).has(pattern))),
-      )
-    return this
-  }
-
-  /** Whether a further query to the upstream servers fails. */
-  get isBusy(): boolean {
-    return this.#inFlight >= limits.inFlight
-  }
-
   /** Returns the response to a message, or undefined if it is not a query. */
-  async respond(message: Buffer, transport: Transport): Promise<Buffer | undefined> {
+  async respond(
+    message: Buffer,
+    transport: Transport,
+    onCached = () => {},
+  ): Promise<Buffer | undefined> {
     const query = readQuery(message)
     if (query === undefined) return buildFormatError(message)
+    const request = { message, query, transport, onCached }
     const judge = this.#dependencies.judgeOfMember(this.#endpoint)
-    if (judge === undefined) return this.#answer(message, query, transport)
-    if (this.isBusy) return buildEmptyResponse(query, rcodes.servFail)
-    this.#inFlight++
+    if (judge === undefined) return this.#answer(request)
     // The supervisor reports a failed worker. Without a verdict, no query may leave.
-    const servers = await judge(transport).catch(() => undefined)
-    this.#inFlight--
+    const servers = await this.#counted(() => judge(transport).catch(() => undefined))
     if (servers === undefined) return buildEmptyResponse(query, rcodes.servFail)
-    return this.#answer(message, query, transport, servers)
+    return this.#answer({ ...request, servers })
   }
 
-  /** `servers` are those that a member may ask. A member has no list. */
-  async #answer(
-    message: Buffer,
-    query: DnsQuery,
-    transport: Transport,
-    servers?: readonly Server[],
-  ): Promise<Buffer> {
+  async #answer(request: Request): Promise<Buffer> {
+    const { query, transport, servers } = request
     const { name, type } = query
     const patterns = this.#patternsOf(name)
+    const searched = this.#searchDomainOf(name, patterns)
+    const searchRcode = searched && (await this.#judgeSearch(searched, request))
+    // The name without the search domain has been reported.
+    if (typeof searchRcode === 'number') return buildEmptyResponse(query, searchRcode)
     const otherwise = servers?.length === 0 ? 'denied' : this.#otherwise
     const verdict = patterns.length > 0 ? 'allowed' : otherwise
+    if (verdict === 'denied') this.#deniedMs.set(name, this.#dependencies.now())
     const isIncidental =
       patterns.length === 0 && type === types.ptr && /\.(in-addr|ip6)\.arpa$/.test(name)
     this.#dependencies.report({
@@ -155,20 +165,80 @@ export class Resolver {
     })
     const rcode = this.#localRcodeOf(query, verdict)
     if (rcode !== undefined) return buildEmptyResponse(query, rcode)
-    if (this.isBusy) return buildEmptyResponse(query, rcodes.servFail)
+    const answer = await this.#resolve(request, patterns)
+    if (answer === undefined) return buildEmptyResponse(query, rcodes.servFail)
+    const build = this.#isTransparent ? buildRelayedResponse : buildResponse
+    return build(query, answer, responseSize(query, transport, this.#udpSize))
+  }
+
+  /** Returns the answer once its addresses are open. */
+  async #resolve(request: Request, patterns: readonly string[]): Promise<Answer | undefined> {
+    const { message, query, transport, servers } = request
+    const cached = this.#isTransparent ? undefined : this.#cache.find(this.#keyOf(query))
+    const opening = cached && this.#open(query.name, patterns, cached)
+    if (opening === true) {
+      request.onCached()
+      return cached
+    }
+    return this.#counted(async () => {
+      const answer = this.#isTransparent
+        ? await this.#dependencies.upstreamOf(this.#endpoint).relay(message, transport, servers)
+        : (cached ?? (await this.#ask(query, transport)))
+      const isOpen = answer && (await (opening ?? this.#open(query.name, patterns, answer)))
+      return isOpen ? answer : undefined
+    })
+  }
+
+  #ask(query: DnsQuery, transport: Transport): Promise<Answer | undefined> {
+    const upstream = this.#dependencies.upstreamOf(this.#endpoint)
+    return this.#cache.fetch(this.#keyOf(query), transport, () =>
+      upstream.ask(query.name, query.type, transport, query),
+    )
+  }
+
+  /** Other servers, such as those of a VPN, may have other answers. */
+  #keyOf(query: DnsQuery): string {
+    const servers = this.#dependencies.upstreamOf(this.#endpoint).servers()
+    return `${questionOf(query)} ${servers.map(({ address }) => address)}`
+  }
+
+  /** Runs a step that waits, unless too many do. */
+  async #counted<Result>(work: () => Promise<Result>): Promise<Result | undefined> {
+    if (this.#inFlight >= limits.inFlight) {
+      this.#dependencies.onBusy(this.#endpoint)
+      return undefined
+    }
     this.#inFlight++
     try {
-      const upstream = this.#dependencies.upstreamOf(this.#endpoint)
-      const answer = await (this.#isTransparent
-        ? upstream.relay(message, transport, servers)
-        : upstream.ask(name, type, query))
-      if (answer === undefined || !(await this.#open(name, patterns, answer)))
-        return buildEmptyResponse(query, rcodes.servFail)
-      const build = this.#isTransparent ? buildRelayedResponse : buildResponse
-      return build(query, answer, responseSize(query, transport, this.#udpSize))
+      return await work()
     } finally {
       this.#inFlight--
     }
+  }
+
+  /** Returns the domain that a client has appended to a denied name with dots, if only a wildcard allows the result. */
+  #searchDomainOf(name: string, patterns: readonly string[]): string | undefined {
+    if (patterns.length === 0 || this.#deniedMs.size === 0) return undefined
+    if (!patterns.every((pattern) => pattern.startsWith('*.'))) return undefined
+    const sinceMs = this.#dependencies.now() - limits.searchMs
+    const isDenied = (at: number) => (this.#deniedMs.peek(name.slice(0, at)) ?? sinceMs) > sinceMs
+    const ends = [...name.matchAll(/\./g)].slice(1).map(({ index }) => index)
+    const end = ends.findLast(isDenied)
+    return end === undefined ? undefined : name.slice(end + 1)
+  }
+
+  /**
+   * Returns the response code if a search domain has a wildcard record, whose server would get the requests for all
+   * denied names. In any other domain, the result is a name of its own, such as db.prod.corp.example for db.prod.
+   */
+  async #judgeSearch(domain: string, { query, transport }: Request): Promise<number | undefined> {
+    const type = query.type === types.aaaa ? types.aaaa : types.a
+    const probe = { ...query, name: `${unknownLabel}.${domain}`, type, isDnssecOk: false }
+    const answer =
+      this.#cache.find(this.#keyOf(probe)) ??
+      (await this.#counted(() => this.#ask(probe, transport)))
+    if (answer === undefined) return rcodes.servFail
+    return answer.answerCount > 0 ? rcodes.nxDomain : undefined
   }
 
   /** Returns the response code for a query that must not reach the upstream servers. */
@@ -185,17 +255,16 @@ export class Resolver {
   /** Returns the names of the DNS entries that allow a name, directly or through a CNAME record. */
   #patternsOf(name: string): readonly string[] {
     const own = patternsFor(this.#egress, name)
-    const inherited = [...(this.#aliases.peek(name) ?? [])]
-    if (inherited.length === 0) return own
-    const nowMs = performance.now()
-    const live = inherited.flatMap(([pattern, endMs]) => (endMs > nowMs ? pattern : []))
-    return [...new Set([...own, ...live])]
+    const inherited = this.#dependencies.aliases
+      .patternsOf(this.#endpoint, name)
+      .filter((pattern) => patternsIn(this.#egress).has(pattern))
+    return inherited.length === 0 ? own : [...new Set([...own, ...inherited])]
   }
 
   /** Returns whether the container may receive the answer. */
   #open(name: string, patterns: readonly string[], answer: Answer): boolean | Promise<boolean> {
-    const { addresses, localityOf } = this.#dependencies
-    if (patterns.length > 0) this.#rememberAliases(patterns, answer)
+    const { addresses, aliases, localityOf } = this.#dependencies
+    aliases.add(this.#endpoint, patterns, answer.aliases)
     if (answer.addresses.length === 0) return true
     const grants = answer.addresses.map(({ text: address, ttlS }) => {
       const opening = patterns.filter((pattern) => mayOpen(pattern, address, localityOf(address)))
@@ -210,15 +279,6 @@ export class Resolver {
       if (isOpen === undefined) this.#dependencies.onTimeout(this.#endpoint)
       return isOpen === true
     })
-  }
-
-  #rememberAliases(patterns: readonly string[], { aliases }: Answer): void {
-    for (const { text, ttlS } of aliases) {
-      const ends = this.#aliases.get(text) ?? new Map<string, number>()
-      const endMs = performance.now() + Math.max(ttlS * 1000, limits.aliasMs)
-      for (const pattern of patterns) ends.set(pattern, Math.max(endMs, ends.get(pattern) ?? 0))
-      this.#aliases.set(text, ends)
-    }
   }
 }
 

@@ -28,6 +28,8 @@ import {
 const limits = {
   /** The pause between the probes of silent servers. */
   probeMs: 2_000,
+  /** The time for which a lack of resources is reported. */
+  shortageMs: 60_000,
 } as const
 
 /** The dependencies of the choice. */
@@ -62,6 +64,7 @@ export class UpstreamServers {
   readonly #file: StateFile
   readonly #probes: Loop
   readonly #silent: Findings
+  #shortage: { readonly reason: string; readonly endMs: number } | undefined
   #daemon: { readonly value: DaemonDns; readonly endMs: number } | undefined
 
   constructor(scope: Scope, dependencies: ServersDependencies) {
@@ -124,6 +127,8 @@ export class UpstreamServers {
       const container = displayName(id, names)
       return [{ code: 'dns-proxy-unreachable', container, server: dnsProxyAddress6 }]
     })
+    if (this.#shortage !== undefined && this.#scope.clock.now() < this.#shortage.endMs)
+      problems.push({ code: 'dns-query-unsent', reason: this.#shortage.reason })
     const isUsed = this.hasForwarder || clients.some((id) => this.of(id) === this.shared)
     if (setting.length > 0 || !isUsed) return problems
     const { failure } = this.#readDaemon()
@@ -157,7 +162,12 @@ export class UpstreamServers {
   }
 
   #upstreamOf(servers: () => readonly Server[]): Upstream {
-    return new Upstream(servers, () => this.#probes.within(limits.probeMs))
+    return new Upstream(servers, {
+      onSilence: () => this.#probes.within(limits.probeMs),
+      onShortage: ({ message }) => {
+        this.#shortage = { reason: message, endMs: this.#scope.clock.now() + limits.shortageMs }
+      },
+    })
   }
 
   /** Returns whether the servers need a record. Most containers have only the proxy's IPv4 address. */

@@ -102,17 +102,24 @@ export function followResolvConf(path: string): () => ResolverSettings {
   }
 }
 
+/** The receivers of the failures of questions. */
+export interface UpstreamEvents {
+  /** Called after each question that leaves all servers silent. */
+  readonly onSilence?: () => void
+  /** Called if this host has no resources to send a query. */
+  readonly onShortage?: (error: Error) => void
+}
+
 /** A list of servers. As in the C library, an earlier server takes precedence in every query. */
 export class Upstream {
   readonly servers: () => readonly Server[]
-  readonly #onSilence: () => void
+  readonly #events: UpstreamEvents
   /** By server, the number of questions that it has left without a response since its last one. */
   readonly #silences = new LRUCache<string, number>({ max: 4 * limits.servers })
 
-  /** `onSilence` is called after each question that leaves all servers silent. */
-  constructor(servers: () => readonly Server[], onSilence = () => {}) {
+  constructor(servers: () => readonly Server[], events: UpstreamEvents = {}) {
     this.servers = servers
-    this.#onSilence = onSilence
+    this.#events = events
   }
 
   /** Whether all servers have stopped responding. The cause may also be names that take them too long. */
@@ -124,8 +131,14 @@ export class Upstream {
   }
 
   /** Returns the final answer of the first server that has one, or undefined if none gives one in time. */
-  ask(name: string, type: number, client?: DnsQuery): Promise<Answer | undefined> {
-    return this.#exchange((id, hasEdns) => buildQuery(id, name, type, hasEdns, client))
+  ask(
+    name: string,
+    type: number,
+    transport: Transport = 'udp',
+    client?: DnsQuery,
+  ): Promise<Answer | undefined> {
+    const build: QueryBuilder = (id, hasEdns) => buildQuery(id, name, type, hasEdns, client)
+    return this.#exchange({ build, transport, isRelayed: false })
   }
 
   /**
@@ -137,14 +150,10 @@ export class Upstream {
     transport: Transport,
     servers?: readonly Server[],
   ): Promise<Answer | undefined> {
-    return this.#exchange((id) => withId(query, id), transport, servers)
+    return this.#exchange({ build: (id) => withId(query, id), transport, isRelayed: true }, servers)
   }
 
-  #exchange(
-    build: QueryBuilder,
-    relayed?: Transport,
-    servers = this.servers(),
-  ): Promise<Answer | undefined> {
+  #exchange(question: Question, servers = this.servers()): Promise<Answer | undefined> {
     const attempts = servers.map(
       (server): Attempt => ({
         server,
@@ -153,12 +162,13 @@ export class Upstream {
       }),
     )
     return new Promise((resolve) => {
-      const exchange = new Exchange(attempts, build, relayed, (answer) => {
-        for (const { server, state, hasResponded } of attempts)
-          if (state !== 'unasked')
+      const exchange = new Exchange(attempts, question, (answer) => {
+        for (const { server, state, hasResponded, shortage } of attempts)
+          if (shortage !== undefined) this.#events.onShortage?.(shortage)
+          else if (state !== 'unasked')
             this.#silences.set(keyOf(server), hasResponded ? 0 : this.#silencesOf(server) + 1)
         resolve(answer)
-        if (answer === undefined && this.isSilent) this.#onSilence()
+        if (answer === undefined && this.isSilent) this.#events.onSilence?.()
       })
       exchange.start()
     })
@@ -183,11 +193,22 @@ function keyOf({ address, port }: Server): string {
   return `${address} ${port}`
 }
 
-/** Receives the answer of one attempt, or undefined if it has failed. */
-type Receiver = (answer: Answer | undefined) => void
+/** Receives the answer of one attempt, or undefined if it has failed, possibly with the error of its socket. */
+type Receiver = (answer: Answer | undefined, error?: Error) => void
+
+/** The errors of a socket that say nothing about its server. */
+const shortages = ['EMFILE', 'ENFILE', 'ENOBUFS', 'ENOMEM', 'EADDRINUSE'] as const
 
 /** Returns the message of one attempt. */
 type QueryBuilder = (id: number, hasEdns: boolean) => Buffer
+
+interface Question {
+  readonly build: QueryBuilder
+  /** The client's transport. A network may block the other. */
+  readonly transport: Transport
+  /** Whether the message is the client's own. */
+  readonly isRelayed: boolean
+}
 
 /** The part of one server in an exchange. */
 interface Attempt {
@@ -199,14 +220,14 @@ interface Attempt {
   answer?: Answer
   /** The response with which the server has failed. */
   error?: Answer | undefined
+  /** The error that has kept the query on this host. */
+  shortage?: Error | undefined
 }
 
 /** The attempts for one question. Earlier attempts stay open, because a slow server may still answer. */
 class Exchange {
   readonly #attempts: readonly Attempt[]
-  readonly #build: QueryBuilder
-  /** The client's transport, if the query is relayed. */
-  readonly #relayed: Transport | undefined
+  readonly #question: Question
   readonly #done: Receiver
   readonly #closers: (() => void)[] = []
   readonly #startMs = performance.now()
@@ -214,15 +235,9 @@ class Exchange {
   #patience: NodeJS.Timeout | undefined
   #isOver = false
 
-  constructor(
-    attempts: readonly Attempt[],
-    build: QueryBuilder,
-    relayed: Transport | undefined,
-    done: Receiver,
-  ) {
+  constructor(attempts: readonly Attempt[], question: Question, done: Receiver) {
     this.#attempts = attempts
-    this.#build = build
-    this.#relayed = relayed
+    this.#question = question
     this.#done = done
   }
 
@@ -238,7 +253,7 @@ class Exchange {
       if (attempt.state === 'answered') return
       if (attempt.state !== 'unasked') continue
       attempt.state = 'asked'
-      this.#send(attempt, this.#relayed === 'tcp' ? askOverTcp : askOverUdp, true)
+      this.#send(attempt, this.#question.transport === 'tcp' ? askOverTcp : askOverUdp, true)
       if (!attempt.isSilent) return
     }
   }
@@ -247,7 +262,7 @@ class Exchange {
     const leftMs = this.#startMs + limits.totalMs - performance.now()
     const retry = () => {
       for (const attempt of this.#attempts)
-        if (attempt.state === 'asked' && this.#relayed !== 'tcp')
+        if (attempt.state === 'asked' && this.#question.transport !== 'tcp')
           this.#send(attempt, askOverUdp, true)
       this.#askNext()
       this.#retryLater()
@@ -258,13 +273,14 @@ class Exchange {
   }
 
   #send(attempt: Attempt, transport: typeof askOverUdp, hasEdns: boolean): void {
-    const query = this.#build(randomInt(0x1_0000), hasEdns)
+    const query = this.#question.build(randomInt(0x1_0000), hasEdns)
     let isReceived = false
-    const close = transport(attempt.server, query, (answer) => {
+    const close = transport(attempt.server, query, (answer, error) => {
       if (this.#isOver || isReceived || attempt.state !== 'asked') return
       isReceived = true
       attempt.hasResponded ||= answer !== undefined
-      const isOwn = this.#relayed === undefined
+      if (shortages.some((code) => hasCode(error, code))) attempt.shortage = error
+      const isOwn = !this.#question.isRelayed
       const isPartial = isOwn && answer?.isTruncated === true
       if (isPartial && transport === askOverUdp) return this.#send(attempt, askOverTcp, hasEdns)
       if (isOwn && answer?.rcode === rcodes.formErr && hasEdns)
@@ -300,7 +316,7 @@ class Exchange {
     this.#isOver = true
     clearTimeout(this.#retry)
     clearTimeout(this.#patience)
-    const failed = this.#relayed && this.#attempts.find(({ error }) => error)
+    const failed = this.#question.isRelayed ? this.#attempts.find(({ error }) => error) : undefined
     this.#done(answer ?? failed?.error)
     // The container's answer is sent first.
     setImmediate(() => {
@@ -316,14 +332,14 @@ function askOverUdp({ address, port }: Server, query: Buffer, receive: Receiver)
     type: `udp${family}`,
     lookup: (text, _, found) => found(null, text, family),
   })
-  const fail = () => queueMicrotask(() => receive(undefined))
+  const fail = (error: Error) => queueMicrotask(() => receive(undefined, error))
   socket.on('error', fail)
   socket.on('message', (message) => {
     // A forged datagram must not end the wait for the real answer.
     const answer = readAnswer(message, query)
     if (answer !== undefined) receive(answer)
   })
-  socket.once('connect', () => socket.send(query, (error) => error && fail()))
+  socket.once('connect', () => socket.send(query, (error) => error && fail(error)))
   socket.connect(port, address)
   return () => socket.close()
 }
@@ -331,7 +347,7 @@ function askOverUdp({ address, port }: Server, query: Buffer, receive: Receiver)
 function askOverTcp({ address, port }: Server, query: Buffer, receive: Receiver): () => void {
   const socket = connect({ host: address, port, noDelay: true })
   let received = Buffer.alloc(0)
-  socket.on('error', () => socket.destroy())
+  socket.on('error', (error) => receive(undefined, error))
   socket.on('close', () => receive(undefined))
   socket.on('data', (part) => {
     received = Buffer.concat([received, part])

@@ -106,5 +106,21 @@ async function compareLookups(engine: Engine, upstream: MockUpstream): Promise<R
     const ours = proxied - direct
     rows.push({ name: `dns-proxy-${kind}`, unit: 'ms', ours, peer: null, goal: 2, better: 'lower' })
   }
-  return rows
+  return [...rows, await compareRepeated(upstream, sides)]
+}
+
+/** Returns the median times of a repeated lookup, with a TTL of an hour and a server that is 20 ms away. */
+async function compareRepeated(upstream: MockUpstream, sides: readonly string[]): Promise<Row> {
+  Object.assign(upstream, { ttlS: 3_600, delayMs: 20 })
+  const times = sides.map((): number[] => [])
+  // In bursts, because the pause of the other side would let the CPUs sleep.
+  for (let round = 0; round < 10; round++)
+    for (let left = 50; left > 0; left--) {
+      const begunMs = performance.now()
+      const { rcode } = await lookUp(sides[round % 2], dockerResolver, 'known.example.org')
+      if (rcode !== 'NOERROR') throw new EngineError(`a lookup failed with ${rcode}`)
+      times[round % 2]?.push(performance.now() - begunMs)
+    }
+  const [ours = 0, peer = 0] = times.map(median)
+  return { name: 'dns-proxy-repeated', unit: 'ms', ours, peer, goal: 0.05, better: 'lower' }
 }

@@ -33,6 +33,8 @@ export class MockUpstream {
   readonly records = new Map<string, Records>()
   readonly seen: SeenQuery[] = []
   ttlS = 0
+  /** The time that a response over UDP takes. */
+  delayMs = 0
   /** Replaces a response. No message at all makes the server silent. */
   tamper: ((response: dns.Packet, query: SeenQuery) => readonly (dns.Packet | Buffer)[]) | undefined
   readonly #closers: (() => void)[] = []
@@ -59,7 +61,7 @@ export class MockUpstream {
     const bound = (server.address() as AddressInfo).port
     const datagrams = createSocket('udp4').on('message', (bytes, from) => {
       for (const response of this.#respond(bytes, 'udp', from.address, from.port))
-        datagrams.send(response, from.port, from.address)
+        this.#later(() => datagrams.send(response, from.port, from.address))
     })
     datagrams.bind({ fd: open(sockDgram, bound) })
     this.#closers.push(
@@ -71,6 +73,11 @@ export class MockUpstream {
 
   close(): void {
     for (const close of this.#closers.splice(0)) close()
+  }
+
+  #later(send: () => void): void {
+    if (this.delayMs === 0) send()
+    else this.#closers.push(clearTimeout.bind(null, setTimeout(send, this.delayMs)))
   }
 
   #accept(client: Socket): void {

@@ -111,6 +111,40 @@ test('a full table evicts the oldest idle addresses', async (t) => {
   t.deepEqual(addresses.namesOf('a', '44.1.0.1'), [])
 })
 
+test('a busy name evicts only its own addresses', async (t) => {
+  const addresses = start(t).open()
+  await addresses.add('a', 'api.test', grant(0))
+  await addresses.add('a', 'other.test', [{ address: '44.9.0.1', ttlS: 0, groups: ['other'] }])
+  await addresses.add('a', 'shared.test', grant(1))
+  for (let at = 1; at < limits.perEndpoint + 10; at++)
+    if (!(await addresses.add('a', 'bucket.test', grant(at)))) t.fail(`address ${at} was rejected`)
+  t.deepEqual(
+    ['44.1.0.0', '44.9.0.1', '44.1.0.1', '44.1.0.2'].map((at) => addresses.namesOf('a', at)),
+    [['api.test'], ['other.test'], ['bucket.test', 'shared.test'], []],
+  )
+})
+
+test('the many names of one entry do not evict the addresses of another entry', async (t) => {
+  const addresses = start(t).open()
+  const grants = [1, 2, 3].map((at) => ({ address: `44.9.0.${at}`, ttlS: 0, groups: ['api'] }))
+  await addresses.add('a', 'api.test', grants)
+  for (let at = 0; at < limits.perEndpoint + 10; at++)
+    await addresses.add('a', `n${at}.test`, grant(at))
+  t.deepEqual(addresses.namesOf('a', '44.1.0.0'), [])
+  t.is(addresses.members().filter(({ group }) => group === 'api').length, grants.length)
+})
+
+test('the next agent knows the targets of CNAME records, until their endpoint is deleted', (t) => {
+  const { open } = start(t)
+  const first = open()
+  for (const endpoint of ['a', 'b'])
+    first.aliases.add(endpoint, ['www.test', '*.test'], [{ text: 'edge.example', ttlS: 3_600 }])
+  first.forget('b')
+  const { aliases } = open()
+  t.deepEqual(aliases.patternsOf('a', 'edge.example'), ['www.test', '*.test'])
+  t.deepEqual(aliases.patternsOf('b', 'edge.example'), [])
+})
+
 test('a lookup fails if all addresses have connections, but only for that container', async (t) => {
   const addresses = start(t, () => true).open()
   for (let at = 0; at < limits.perEndpoint; at++) await addresses.add('a', 'x.test', grant(at))

@@ -1,12 +1,16 @@
 /** The DNS proxy's decisions and its parser, with real sockets to a mock upstream server on loopback. */
 
+import { execFile } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { promisify } from 'node:util'
 import test, { type ExecutionContext } from 'ava'
 import dns from 'dns-packet'
 import type { Grant } from '../../policy/dns/addresses.ts'
+import { Aliases } from '../../policy/dns/aliases.ts'
+import { Quota } from '../../policy/dns/listener.ts'
 import type { JudgedQuery } from '../../policy/dns/lookups.ts'
 import { buildQuery, buildResponse, readAnswer, readQuery } from '../../policy/dns/message.ts'
 import { Resolver } from '../../policy/dns/resolver.ts'
@@ -43,7 +47,11 @@ async function start(t: ExecutionContext, list: string, observes = false) {
     return confirmation.result
   }
   const servers = new Upstream(() => [{ address: '127.0.0.1', port }])
+  const clock = { nowMs: 0 }
   const world = {
+    now: () => clock.nowMs,
+    aliases: new Aliases(() => {}),
+    onBusy: () => {},
     judgeOfMember: () => undefined,
     upstreamOf: () => servers,
     addresses: { add },
@@ -55,7 +63,7 @@ async function start(t: ExecutionContext, list: string, observes = false) {
   const resolver = new Resolver(world, 'e', { egress: parseList(list, 'egress'), observes }, 1500)
   const ask = async (name: string, type?: dns.RecordType) =>
     summarize((await resolver.respond(queryFor(name, type), 'udp')) ?? Buffer.alloc(0))
-  return { upstream, resolver, ask, opened, judged, late, confirmation }
+  return { upstream, resolver, ask, opened, judged, late, confirmation, clock }
 }
 
 test('a wildcard matches any depth, but neither its apex nor a longer label', async (t) => {
@@ -238,6 +246,129 @@ test('a server that is only slow for some names answers the probe', async (t) =>
   t.true(upstream.isSilent)
   await upstream.probe()
   t.false(upstream.isSilent)
+})
+
+test('a query goes upstream over TCP if its client has used TCP', async (t) => {
+  const { resolver, upstream } = await start(t, 'api.example.com')
+  for (const transport of ['tcp', 'udp'] as const)
+    await resolver.respond(queryFor('api.example.com'), transport)
+  t.deepEqual(
+    upstream.seen.map(({ transport }) => transport),
+    ['tcp', 'udp'],
+  )
+})
+
+test('a repeated lookup is answered within its TTL, and is judged and opened again', async (t) => {
+  const { resolver, upstream, clock, judged, opened } = await start(t, 'www.example.org')
+  upstream.ttlS = 60
+  const ttlsAt = async (seconds: number, name = 'www.example.org') => {
+    clock.nowMs = seconds * 1_000
+    const response = dns.decode((await resolver.respond(queryFor(name), 'udp')) ?? Buffer.alloc(0))
+    t.like(response.questions, [{ name }])
+    return response.answers?.map((record) => ('ttl' in record ? record.ttl : undefined))
+  }
+  t.deepEqual(await ttlsAt(0), [60, 60])
+  t.deepEqual(await ttlsAt(45, 'WWW.example.ORG'), [15, 15])
+  t.deepEqual([upstream.seen.length, judged.length, opened.length], [1, 2, 2])
+  t.deepEqual(await ttlsAt(60), [60, 60])
+  t.is(upstream.seen.length, 2)
+})
+
+test('concurrent lookups share one query, and an answer without a TTL is not kept', async (t) => {
+  const { ask, upstream } = await start(t, 'api.example.com')
+  const answers = await Promise.all(Array.from({ length: 32 }, () => ask('api.example.com')))
+  t.deepEqual([...new Set(answers.flatMap(({ addresses }) => addresses))], ['44.1.0.1'])
+  t.is(upstream.seen.length, 1)
+  await ask('api.example.com')
+  t.is(upstream.seen.length, 2)
+})
+
+test('a negative answer is kept only with an SOA record, and only briefly', async (t) => {
+  const { ask, upstream, clock } = await start(t, '*.example.org')
+  const queriesAt = async (seconds: number, name: string) => {
+    clock.nowMs = seconds * 1_000
+    const before = upstream.seen.length
+    t.is((await ask(name)).rcode, 'NXDOMAIN')
+    return upstream.seen.length - before
+  }
+  t.deepEqual([await queriesAt(0, 'a.example.org'), await queriesAt(0, 'a.example.org')], [1, 1])
+  upstream.tamper = (response, { name }) => {
+    const data = { mname: 'ns.test', rname: 'root.test', minimum: name[0] === 'b' ? 3_600 : 2 }
+    return [{ ...response, authorities: [{ type: 'SOA', name: 'example.org', ttl: 3_600, data }] }]
+  }
+  for (const [name, keptS] of [
+    ['b.example.org', 5],
+    ['c.example.org', 2],
+  ] as const) {
+    const counts = []
+    for (const seconds of [0, keptS - 1, keptS]) counts.push(await queriesAt(seconds, name))
+    t.deepEqual(counts, [1, 0, 1], name)
+  }
+})
+
+test('observe mode and other DNSSEC flags do not use a cached answer', async (t) => {
+  const [observed, enforced] = [await start(t, 'none', true), await start(t, 'api.example.com')]
+  for (const { upstream } of [observed, enforced]) upstream.ttlS = 60
+  for (const { ask } of [observed, observed, enforced]) await ask('api.example.com')
+  const questions = [{ name: 'api.example.com', type: 'A' } as const]
+  await enforced.resolver.respond(dns.encode({ questions, flags: dns.CHECKING_DISABLED }), 'udp')
+  t.deepEqual([observed.upstream.seen.length, enforced.upstream.seen.length], [2, 2])
+})
+
+test("a denied name does not succeed with a search domain's wildcard record", async (t) => {
+  const { ask, upstream, opened } = await start(t, '*.home.example *.corp.example')
+  upstream.records.set('db.prod.corp.example', ['44.1.0.7'])
+  upstream.tamper = (response, { name }) => {
+    const answers = [{ type: 'A', name, data: '44.1.0.8' } as const]
+    return [name.endsWith('.home.example') ? { ...response, flags: 0, answers } : response]
+  }
+  for (const name of ['tracker.example.net', 'tracker.example.net.home.example', 'db.prod', 'nas'])
+    t.is((await ask(name)).rcode, 'NXDOMAIN', name)
+  t.false(upstream.names.some((name) => name.includes('tracker')))
+  t.deepEqual(opened, [])
+  for (const name of ['db.prod.corp.example', 'nas.home.example', 'a.b.home.example'])
+    t.is((await ask(name)).addresses.length, 1, name)
+})
+
+test('cached answers have a higher rate limit, and a limit is reported', (t) => {
+  const admitted = (isCached: boolean) => {
+    const warnings: string[] = []
+    const quota = new Quota(
+      (reason) => warnings.push(reason),
+      undefined,
+      () => 0,
+    )
+    let count = 0
+    for (let left = 6_000; left > 0; left--) {
+      if (!quota.admit()) continue
+      count++
+      if (isCached) quota.noteCached()
+    }
+    return [Math.round(count / 100) * 100, warnings.length]
+  }
+  t.deepEqual(
+    [admitted(false), admitted(true)],
+    [
+      [1_000, 1],
+      [5_000, 1],
+    ],
+  )
+})
+
+test('a query without a descriptor is reported, and does not count against its server', async (t) => {
+  const module = new URL('../../policy/dns/upstream.js', import.meta.url)
+  const script = `import { openSync } from 'node:fs'
+    import { Upstream } from '${module}'
+    const { stdout } = process
+    const onShortage = ({ code }) => stdout.write(code + ' ')
+    const upstream = new Upstream(() => [{ address: '127.0.0.1', port: 9 }], { onShortage })
+    await upstream.ask('first.test', 1, 'tcp')
+    try { for (;;) openSync('/dev/null') } catch (error) { stdout.write(error.code + ': ') }
+    for (const transport of ['udp', 'udp', 'tcp']) await upstream.ask('a.test', 1, transport)
+    stdout.write(String(upstream.isSilent))`
+  const node = [process.execPath, '--input-type=module', '-e', script]
+  const { stdout } = await promisify(execFile)('prlimit', ['--nofile=128', ...node])
+  t.is(stdout, 'EMFILE: EMFILE EMFILE EMFILE false')
 })
 
 /** Messages with a few bytes replaced, cut at any point, and followed by arbitrary bytes. */

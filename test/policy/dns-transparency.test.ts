@@ -1,7 +1,9 @@
 /** A comparison of the responses that a client gets from a server directly, through the proxy and the forwarder. */
 import test, { type ExecutionContext } from 'ava'
 import dns from 'dns-packet'
+import { Aliases } from '../../policy/dns/aliases.ts'
 import { Relay } from '../../policy/dns/forwarder/relay.ts'
+import type { Transport } from '../../policy/dns/message.ts'
 import { Resolver, type ResolverDependencies } from '../../policy/dns/resolver.ts'
 import { Upstream } from '../../policy/dns/upstream.ts'
 import type { Policy } from '../../topology/policy/list.ts'
@@ -24,6 +26,9 @@ async function start(t: ExecutionContext) {
         return true
       },
     },
+    aliases: new Aliases(() => {}),
+    now: () => performance.now(),
+    onBusy() {},
     localityOf: () => 'remote',
     report() {},
     onTimeout() {},
@@ -76,9 +81,13 @@ test('a signed denial that does not fit has TC, and is whole over TCP', async (t
   const { proxy, relay } = await start(t)
   const query = signedQuery('missing.test')
   for (const server of [relay, proxy({ observes: true }), proxy({ egress: ['*.test'] })]) {
-    const short = await server.respond(query, 'udp', 'client')
+    const respond = (transport: Transport) =>
+      server instanceof Relay
+        ? server.respond(query, transport, 'client')
+        : server.respond(query, transport)
+    const short = await respond('udp')
     t.true(decode(short).flag_tc && (short?.length ?? 0) <= 1_452)
-    const whole = decode(await server.respond(query, 'tcp', 'client'))
+    const whole = decode(await respond('tcp'))
     t.deepEqual([whole.flag_tc, whole.flag_ad, whole.authorities?.length], [false, true, 8])
   }
 })
