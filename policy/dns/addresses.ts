@@ -39,8 +39,6 @@ export const limits = {
   reserve: 256,
   /** The number of addresses that one eviction examines. */
   batch: 1_024,
-  /** An eviction spares the addresses that were used within this time, unless a lookup is waiting for room. */
-  inUseMs: 60_000,
   namesPerAddress: 16,
   /** The names that one sweep resolves again for an endpoint, in all and at a time. The others wait for their turn. */
   rechecks: 256,
@@ -332,24 +330,18 @@ export class ResolvedAddresses {
   }
 
   #hasRoom(endpoint: string, grants: readonly Grant[]): boolean {
-    const room = this.#roomAfter(endpoint, grants)
-    if (room < limits.reserve) void this.#evict(endpoint)
-    return room >= 0
-  }
-
-  /** Returns the room that new addresses would leave. Known ones need none. */
-  #roomAfter(endpoint: string, grants: readonly Grant[]): number {
     const table = this.#tables.get(endpoint)
     const added = grants.filter(({ address }) => table?.has(address) !== true).length
-    return added === 0 ? Number.POSITIVE_INFINITY : limits.perEndpoint - (table?.size ?? 0) - added
+    const room = limits.perEndpoint - (table?.size ?? 0) - added
+    if (added > 0 && room < limits.reserve) void this.#evict(endpoint)
+    return added === 0 || room >= 0
   }
 
   async #addLater(endpoint: string, name: string, grants: readonly Grant[]): Promise<boolean> {
-    // The first eviction is the one that is running already.
-    for (let examined = 0; examined <= limits.perEndpoint; examined += limits.batch) {
-      await this.#evict(endpoint, 0)
+    for (let examined = 0; examined < limits.perEndpoint; examined += limits.batch) {
+      await this.#evict(endpoint)
       if (!this.#tables.has(endpoint)) return false
-      if (this.#roomAfter(endpoint, grants) >= 0) return this.#store(endpoint, name, grants)
+      if (this.#hasRoom(endpoint, grants)) return this.#store(endpoint, name, grants)
     }
     this.full.add(endpoint)
     return false
@@ -409,12 +401,12 @@ export class ResolvedAddresses {
     return stored
   }
 
-  #evict(endpoint: string, idleMs: number = limits.inUseMs): Promise<void> {
+  #evict(endpoint: string): Promise<void> {
     const choose = () =>
       chooseEvicted([...(this.#tables.get(endpoint)?.values() ?? [])]).slice(0, limits.batch)
     const evicting =
       this.#evicting.get(endpoint) ??
-      this.#release(choose, idleMs)
+      this.#release(choose, 0)
         .catch((error) =>
           this.#scope.warn(`cannot evict resolved addresses: ${errorMessage(error)}`),
         )

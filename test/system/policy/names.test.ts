@@ -111,12 +111,13 @@ test.serial(
 )
 
 test.serial('silent upstream servers are a problem until they respond again', async (t) => {
-  const app = await container('app', 'net', `${name}:443/tcp`, ...proxyDns)
+  const app = await container('app', 'net', '*.example.com:443/tcp', ...proxyDns)
   mocks.host.tamper = () => []
   t.teardown(() => {
     mocks.host.tamper = undefined
   })
-  await Promise.all([1, 2, 3].map(() => app.ask(name)))
+  // Concurrent lookups of one name would be one question.
+  await Promise.all([1, 2, 3].map((at) => app.ask(`n${at}.example.com`)))
   await eventually(t, codes, ['dns-upstream-silent'])
   mocks.host.tamper = undefined
   await eventually(t, codes, [])
