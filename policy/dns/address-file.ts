@@ -1,7 +1,7 @@
 /**
  * The file that passes resolved addresses to the next agent. Each line is a JSON array that replaces or deletes one
- * address of an endpoint, or adds the target of a CNAME record. Lines are appended before the container gets its answer,
- * so a killed agent loses nothing.
+ * address of an endpoint, or adds the target of a CNAME record. Lines are appended before the container gets
+ * its answer, so a killed agent loses nothing.
  * The file is in the run directory, so it disappears on a reboot, as the containers do.
  *
  *   [endpoint, address, [group…], [[name, expiresMs]…]]      [endpoint, address]      [endpoint]

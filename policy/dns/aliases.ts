@@ -1,4 +1,4 @@
-/** The targets of the CNAME records in allowed answers. A client that has cached such a record asks only for its target. */
+/** The targets of CNAME records in allowed answers. A client that has cached such a record asks only for its target. */
 import { LRUCache } from 'lru-cache'
 import type { Timed } from './message.ts'
 
