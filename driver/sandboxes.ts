@@ -1,8 +1,5 @@
 /** The network namespaces of containers, which Docker calls sandboxes. */
 
-/** The address of Docker's embedded DNS server in each container. */
-export const dockerResolver = '127.0.0.11'
-
 /** Access to the network namespaces of containers, by Docker's sandbox path. */
 export interface Sandboxes {
   /** Runs `work` in a namespace. `work` must be synchronous. */

@@ -239,7 +239,7 @@ export class Delivery {
     const { sim, topology } = this.#dependencies
     if (isRecirculated(key)) return simulateRecirculated(topology, key, unreachable, sim)
     if (port === undefined) return simulate(topology, key, sim)
-    return simulateAgain(port, generated === true, key, unreachable, sim)
+    return simulateAgain(topology, port, generated === true, key, unreachable, sim)
   }
 
   /** Commits new flow state if the packet is forwarded or replied to. */

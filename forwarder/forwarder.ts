@@ -11,6 +11,7 @@ import type { Datapath, InstalledFlow, Upcall } from '../datapath/datapath.ts'
 import { MalformedError } from '../packet/bytes.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 import { formatProblem } from '../problems/index.ts'
+import type { OwnServers } from '../simulator/compile/dns-client.ts'
 import type { ResolvedAddress } from '../simulator/compile/port-policy.ts'
 import type { RecordedTrace } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
@@ -374,6 +375,11 @@ export class Forwarder {
     const tags = this.topology.portPolicies.setResolved(addresses, isMember)
     this.preparation.renewing(() => this.#follow(tags))
     if (isMember) this.preparation.expect(addresses)
+  }
+
+  /** Replaces the containers' own DNS servers. */
+  setDnsServers(servers: OwnServers): void {
+    this.#follow(this.topology.dnsClients.setServers(servers, this.topology))
   }
 
   /** Processes up to `budget` upcalls without blocking, and returns their number. */

@@ -5,6 +5,7 @@ import type { TraceResult } from '../forwarder/observe/trace.ts'
 import { type Names, replaceIds } from '../names/names.ts'
 import type { TraceStep } from '../simulator/explain/step.ts'
 import type { Endpoint } from '../topology/model.ts'
+import { dnsPort } from '../topology/policy/dns-proxy.ts'
 import {
   type Direction,
   formatEntry,
@@ -13,7 +14,7 @@ import {
 } from '../topology/policy/entry.ts'
 import { isOfPolicy, originOfRule, type RuleOrigin } from '../topology/policy/ids.ts'
 import { otherEndpointsOf, policyInForce } from '../topology/policy/in-force.ts'
-import { entriesOf, formatList } from '../topology/policy/list.ts'
+import { dockerResolver, entriesOf, formatList } from '../topology/policy/list.ts'
 import { hostCidrsOf, localityOf, mayOpen } from '../topology/policy/names.ts'
 import type { Reader } from '../topology/store/store.ts'
 
@@ -31,8 +32,11 @@ export interface AllowingEntry {
 /** A DNS entry that has not opened an address of its name. */
 export interface Unopened {
   readonly entry: string
-  /** With `early`, the entry may open the address, but the packet has preceded the lookup. */
-  readonly why: 'host' | 'reserved' | 'private' | 'early'
+  /**
+   * With `early`, the entry may open the address, but the packet has preceded the lookup. With `other-server`, the
+   * address has no name, and `entry` allows a DNS server besides the proxy, or would have to.
+   */
+  readonly why: 'host' | 'reserved' | 'private' | 'early' | 'other-server'
   /** The name whose address was allowed until it expired, if `why` is `early`. */
   readonly expired?: string
 }
@@ -70,25 +74,39 @@ export function findUnopened(
   }: { readonly dst: string; readonly protocol: string; readonly port: number },
   expired: readonly string[] = [],
 ): Unopened | undefined {
-  if (names.length + expired.length === 0) return undefined
   const cidrs = hostCidrsOf(reader, endpoint.host)
   const locality = localityOf(reader, cidrs, dst)
-  const found = entriesOf(policyInForce(reader, endpoint), 'egress').flatMap(
-    (listed): Unopened | [] => {
-      const { peer } = listed
-      if (peer.kind !== 'dns' || !coversService(listed, protocol.replace('v6', ''), port)) return []
-      const name = [...names, ...expired].find((candidate) => matchesName(peer.name, candidate))
-      if (name === undefined) return []
-      const entry = formatEntry(listed)
-      if (mayOpen(peer.name, dst, locality))
-        return { entry, why: 'early', ...(!names.includes(name) && { expired: name }) }
-      return {
-        entry,
-        why: locality === 'host' ? 'host' : mayOpen(name, dst, locality) ? 'private' : 'reserved',
-      }
-    },
-  )
+  const entries = entriesOf(policyInForce(reader, endpoint), 'egress')
+  if (names.length + expired.length === 0)
+    return locality === 'remote' ? findOtherServer(entries, protocol, port) : undefined
+  const found = entries.flatMap((listed): Unopened | [] => {
+    const { peer } = listed
+    if (peer.kind !== 'dns' || !coversService(listed, protocol.replace('v6', ''), port)) return []
+    const name = [...names, ...expired].find((candidate) => matchesName(peer.name, candidate))
+    if (name === undefined) return []
+    const entry = formatEntry(listed)
+    if (mayOpen(peer.name, dst, locality))
+      return { entry, why: 'early', ...(!names.includes(name) && { expired: name }) }
+    return {
+      entry,
+      why: locality === 'host' ? 'host' : mayOpen(name, dst, locality) ? 'private' : 'reserved',
+    }
+  })
   return found.find(({ why }) => why === 'early') ?? found[0]
+}
+
+/** Finds the signs that a program with names in its list has a DNS server of its own, as nginx's `resolver` is. */
+function findOtherServer(
+  entries: readonly PolicyEntry[],
+  protocol: string,
+  port: number,
+): Unopened | undefined {
+  const named = entries.filter(({ peer }) => peer.kind === 'dns')
+  if (named.length > 0 && port === dnsPort) return { entry: '', why: 'other-server' }
+  const server = entries.find(({ ports }) => ports?.first === dnsPort && ports.last === dnsPort)
+  if (server === undefined || !named.some((entry) => coversService(entry, protocol, port)))
+    return undefined
+  return { entry: formatEntry(server), why: 'other-server' }
 }
 
 /** Returns the network of a list for a denial, if the container has lists on several. */
@@ -101,6 +119,11 @@ export function listNetworkOf(reader: Reader, endpoint: Endpoint): { readonly ne
 export function unopenedText({ entry, why, expired }: Unopened): string {
   if (expired !== undefined)
     return `the address of ${expired} expired; the container must look the name up again`
+  if (why === 'other-server')
+    return (
+      `not in its egress list, whose names do not cover the answers of ${entry ? `"${entry}"` : 'another DNS server'}; ` +
+      `point the program at Docker's DNS server, ${dockerResolver}`
+    )
   const reason = {
     host: 'never opens an address of the host; add an entry for host',
     reserved: 'never opens a reserved address; add an entry for the address',

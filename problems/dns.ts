@@ -23,7 +23,7 @@ export const dnsProblems = {
     'add a nameserver line, or set MIDONET_DNS_SERVERS',
   'dns-upstream-silent': ({ servers, origin }: { servers: string; origin: string }) =>
     `no DNS server of ${origin} responds (${servers}), so the DNS proxy cannot resolve external names with them; ` +
-    'check that the host reaches them, or name others',
+    `check that ${origin.startsWith('container ') ? 'the container' : 'the host'} reaches them, or name others`,
   'dns-query-unsent': ({ reason }: Failure) =>
     `lookups have failed, because the agent cannot send their queries: ${reason}; raise its limit of open files, ` +
     'or free memory on the host',
@@ -47,6 +47,9 @@ export const dnsProblems = {
   'dns-address-limit': ({ container, limit }: { container: string; limit: number }) =>
     `container ${container} has ${limit} resolved addresses and too many of them in use, so its lookups of further ` +
     'addresses fail; allow subnets or internet in its egress list instead of names',
+  'dns-target-limit': ({ container, limit }: { container: string; limit: number }) =>
+    `container ${container} has received more than ${limit} CNAME targets, so a program that asks for an early one ` +
+    'by itself may be denied; add their domain to its egress list',
   'dns-lookup-timeout': ({ container }: { container: string }) =>
     `a lookup of container ${container} failed, because its addresses were not allowed in time; look for a flood ` +
     'with midonet flows, or give the agent more CPU time',

@@ -23,7 +23,7 @@ import { resumeRouter, simulateRouter } from './router/router.ts'
 import { fromDaemon, isForDaemon } from './router/speaker.ts'
 import { resumeUplink } from './router/uplink.ts'
 import { takesDhcp } from './service/dhcp.ts'
-import { type DnsProxyFinder, takesDns } from './service/dns-proxy.ts'
+import { type DnsProxyFinder, leaveProxy, takesDns } from './service/dns-proxy.ts'
 import { type MetadataFinder, takesMetadata } from './service/metadata.ts'
 import type { Waypoint } from './state/waypoints.ts'
 import { vportTag } from './table/tag.ts'
@@ -48,7 +48,8 @@ export function simulate(topology: PortFinder, key: FlowKey, sim: Simulation): O
   start(sim, key)
   const port = topology.ingressOf(key)
   if (port !== undefined) {
-    if (!takesMetadata(sim, topology, port) && !takesDns(sim, topology, port)) arrive(sim, port)
+    if (!takesMetadata(sim, topology, port) && !takesDns(sim, topology, port))
+      arrive(sim, topology, port)
   } else if (!receiveFromTunnel(sim, topology, depart))
     enterUnbound(sim, topology.portOfDaemon(word(key, inPortWord)))
   return finish(sim)
@@ -120,6 +121,7 @@ export function simulateGenerated(port: VirtualPort, key: FlowKey, sim: Simulati
 
 /** Simulates a parked packet again. `unreachable` is a next hop that has failed to resolve. */
 export function simulateAgain(
+  topology: DnsProxyFinder,
   from: VirtualPort,
   generated: boolean,
   key: FlowKey,
@@ -130,7 +132,7 @@ export function simulateAgain(
   sim.unreachable = unreachable
   sim.context.generated = generated
   if (generated) depart(sim, from)
-  else arrive(sim, from)
+  else arrive(sim, topology, from)
   return finish(sim)
 }
 
@@ -154,7 +156,12 @@ function finish(sim: Simulation): OutcomeKind {
 }
 
 /** Simulates from the ingress port. A traced packet has no tunnel source, even at a VTEP port. */
-function arrive(sim: Simulation, port: VirtualPort): void {
+function arrive(sim: Simulation, topology: DnsProxyFinder, port: VirtualPort): void {
+  if (port === topology.dnsClients.proxy) {
+    const container = leaveProxy(sim, topology, port)
+    if (container !== undefined) walk(sim, container, true)
+    return
+  }
   if (port.vtep !== undefined && tunnelSrc(sim.key) !== 0) receiveFromVtep(sim, port, port.vtep)
   walk(sim, port)
 }

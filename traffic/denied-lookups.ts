@@ -1,11 +1,13 @@
 /**
  * The record of denied DNS lookups. A container chooses the names, so each container has a quota of them. The names
- * beyond it are aggregated, and so are reverse lookups and the names that the C library has made up by appending a
- * search domain to a name for which the container also asks.
+ * beyond it are aggregated, and so are the names that the C library has made up by appending a search domain to a name
+ * for which the container also asks. Many programs make reverse lookups unasked, so those have a quota of their own,
+ * and are no denials of a job.
  */
 
 import { LRUCache } from 'lru-cache'
 import type { JudgedQuery } from '../policy/dns/lookups.ts'
+import { reversedAddress } from '../policy/dns/reverse.ts'
 import type { ContainerPeer } from '../topology/policy/entry.ts'
 
 /** The limits of the record. */
@@ -74,7 +76,8 @@ export class DeniedLookups {
     const waiting = this.#waiting.get(endpoint) ?? new Map<string, DeniedLookup>()
     this.#waiting.set(endpoint, waiting)
     const hasRoom = waiting.size < limits.recent || waiting.has(asked)
-    const name = isIncidental !== true && hasRoom ? asked : ''
+    const isReverse = verdict === 'denied' && reversedAddress(asked) !== undefined
+    const name = (isIncidental !== true || isReverse) && hasRoom ? asked : ''
     const isObserved = verdict === 'observed'
     const lookup = { endpoint, name, isObserved, queries: 1, firstMs: nowMs, lastMs: nowMs }
     merge(waiting, lookup)
@@ -101,8 +104,10 @@ export class DeniedLookups {
           continue
         }
         const isReal = name !== '' && !this.#isMadeUp(lookup, search)
-        if (isReal) this.#dependencies.onDenied?.(lookup)
-        const isListed = isReal && this.#mayList(endpoint, name, lookup.firstMs)
+        const isReverse = reversedAddress(name) !== undefined
+        if (isReal && !isReverse) this.#dependencies.onDenied?.(lookup)
+        const quota = isReverse ? `${endpoint} reverse` : endpoint
+        const isListed = isReal && this.#mayList(quota, name, lookup.firstMs)
         merge(due, isListed ? lookup : { ...lookup, name: '' })
       }
       if (waiting.size === 0) this.#waiting.delete(endpoint)

@@ -13,6 +13,7 @@ import {
   findUnopened,
   listNetworkOf,
 } from '../policy/decision.ts'
+import { reversedAddress } from '../policy/dns/reverse.ts'
 import type { RecentContainers } from '../policy/recent.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import type { Vip } from '../topology/model.ts'
@@ -130,6 +131,7 @@ export function describeLookup(
 ): Description {
   const endpoint = recent?.endpoint(lookup.endpoint)
   const { peer } = lookup
+  const reversed = reversedAddress(lookup.name)
   const cause: DenyReason =
     peer === undefined
       ? ((endpoint && findGroupReason(reader, endpoint, 'outbound')) ?? {
@@ -139,14 +141,14 @@ export function describeLookup(
       : { code: 'peer-not-found', name: peer.name, network: peer.network }
   return {
     from: displayName(lookup.endpoint, names),
-    to: lookup.name || 'other names',
+    to: reversed === undefined ? lookup.name || 'other names' : `the name of ${reversed}`,
     src: (endpoint && addressesOfEndpoint(endpoint)[0]) ?? '',
     dst: '',
     protocol: 'dns',
     port: 0,
     verdict: lookup.isObserved ? 'observed' : 'refused',
     ...causeOf({ code: 'request-denied', cause }, names),
-    ...(lookup.name !== '' && peer === undefined && { dnsNames: [lookup.name] }),
+    ...(lookup.name !== '' && (peer ?? reversed) === undefined && { dnsNames: [lookup.name] }),
   }
 }
 

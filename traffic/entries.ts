@@ -7,8 +7,9 @@
  */
 
 import type { PolicyNote } from '../api/policy.ts'
-import { hostCidr } from '../topology/cidr.ts'
+import { addressOf, hostCidr } from '../topology/cidr.ts'
 import { groupBy } from '../topology/group-by.ts'
+import { dnsPort } from '../topology/policy/dns-proxy.ts'
 import {
   asUnchecked,
   type Direction,
@@ -17,7 +18,7 @@ import {
   type PolicyEntry,
   parseEntry,
 } from '../topology/policy/entry.ts'
-import { isCanonicalEntry, limits as listLimits } from '../topology/policy/list.ts'
+import { dockerResolver, isCanonicalEntry, limits as listLimits } from '../topology/policy/list.ts'
 import { isLocalContainerAddress } from '../topology/policy/local-containers.ts'
 import { checksAll, currentMeaning } from '../topology/policy/name-check.ts'
 import { mayOpen } from '../topology/policy/names.ts'
@@ -135,8 +136,11 @@ export function asChecked({ peer, protocol, ports }: PolicyEntry): PolicyEntry {
 
 /** Returns the smallest list that allows a usage. */
 export function listFor(direction: Direction, usage: Usage): AllowingList {
-  const peers =
+  const used =
     direction === 'egress' ? serversOf(usage) : withoutCovered(sorted(usage.entries, direction))
+  const resolvers = direction === 'egress' ? used.filter(isDnsServer) : []
+  const unnamed = resolvers.length > 0 ? used.filter(isPublicServer) : []
+  const peers = used.filter((entry) => !unnamed.includes(entry))
   const lookups = lookupsOf(usage, peers)
   const list = fitting([...peers, ...lookups])
   const ofKind = (...kinds: readonly Peer['kind'][]) =>
@@ -146,6 +150,12 @@ export function listFor(direction: Direction, usage: Usage): AllowingList {
   )
   const notes = [
     list.length < peers.length + lookups.length ? [fullNote] : [],
+    noteOn(
+      'other-dns-server',
+      `It asks ${quote(resolvers)} itself, whose answers allow nothing. Point it at Docker's DNS server, ` +
+        `${dockerResolver}, and record it again. These addresses may change, so they are left out`,
+      unnamed,
+    ),
     (usage.lookups ?? []).every(isListableName) ? [] : [unlistedNote],
     direction === 'ingress'
       ? noteOn('client-address', 'To allow all clients instead of only the observed ones', opened)
@@ -210,6 +220,18 @@ function spellingsOf({ name, network, needsNetwork, replicas }: Neighbor): reado
   const scopes = [...(needsNetwork ? [] : [undefined]), network.toLowerCase()]
   return (replicas ?? [name]).map((listed) =>
     scopes.map((scope) => ({ kind: 'container', name: listed.toLowerCase(), network: scope })),
+  )
+}
+
+function isDnsServer({ ports }: PolicyEntry): boolean {
+  return ports?.first === dnsPort
+}
+
+/** A wildcard opens exactly the public addresses. */
+function isPublicServer(entry: PolicyEntry): boolean {
+  const { peer } = entry
+  return (
+    peer.kind === 'cidr' && !isDnsServer(entry) && mayOpen('*.', addressOf(peer.cidr), 'remote')
   )
 }
 

@@ -19,7 +19,12 @@ export interface TrafficFeature extends Feature {
 export function startTraffic(
   scope: Scope,
   { store, forwarding, names }: Pick<Core, 'store' | 'forwarding' | 'names'>,
-  { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
+  {
+    lookups,
+    recent,
+    searchOf,
+    noteDenied,
+  }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf' | 'noteDenied'>,
 ): TrafficFeature {
   const peersOf = (id: string) => {
     const endpoint = recent.endpoint(id)
@@ -27,6 +32,16 @@ export function startTraffic(
   }
   const deniedLookups = new LookupMonitor(scope, lookups.queries, { searchOf, peersOf })
   const stream = new TrafficStream(scope, forwarding.traffic, recent)
+  scope.watch({
+    name: 'dns-denied-addresses',
+    source: stream,
+    handle: ({ connections }) => {
+      for (const { client, verdict, dnsNames } of connections)
+        if (verdict === 'denied' && dnsNames.length === 0) noteDenied(client.port)
+    },
+    // The names are looked up periodically too.
+    resync: () => {},
+  })
   reportMissingNames(scope, { stream, reader: store, names })
   return { deniedLookups, stream, traffic: new TrafficReader(forwarding, scope.clock) }
 }

@@ -15,7 +15,6 @@ import { idle, type Loop } from '../../runtime/loop.ts'
 import { Progress } from '../../runtime/progress.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { orAfter } from '../../runtime/wait.ts'
-import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import {
   type Change,
   type ChangeBatch,
@@ -30,6 +29,7 @@ import { closeLeakedDescriptors } from './leaked-descriptors.ts'
 import { LearnedStateWriter } from './learned-state.ts'
 import { LeaseGrace } from './lease-grace.ts'
 import { Reach } from './reach.ts'
+import type { DnsState } from './resolved.ts'
 import type {
   WorkerData,
   WorkerMessage,
@@ -127,7 +127,7 @@ export class WorkerSupervisor {
   readonly #graceEnd: Loop
   readonly #started: Promise<void>
   #allowStart = () => {}
-  #resolved: () => readonly ResolvedAddress[] = () => []
+  #dns: () => DnsState = () => ({ resolved: [], servers: new Map() })
   #worker: WorkerThread | undefined
   #wakeFd: number | undefined
   /** The mark of the current worker. */
@@ -190,9 +190,9 @@ export class WorkerSupervisor {
     scope.onClose(() => this.#close())
   }
 
-  /** Sets the source of the addresses that containers have resolved, which each new worker receives. */
-  provideResolved(resolved: () => readonly ResolvedAddress[]): void {
-    this.#resolved = resolved
+  /** Sets the source of the DNS proxy's state, which each new worker receives. */
+  provideDns(dns: () => DnsState): void {
+    this.#dns = dns
   }
 
   /** Starts the worker. It stops after the drain steps so far, while its last reports still have their watchers. */
@@ -304,7 +304,7 @@ export class WorkerSupervisor {
   async #ensureWorker(): Promise<void> {
     if (this.#state !== 'running' || this.#worker !== undefined) return
     const { store, settings, startThread } = this.#dependencies
-    const resolved = this.#resolved()
+    const dns = this.#dns()
     this.#mark = new AppliedMark()
     const worker = startThread({ ...settings, mark: this.#mark.memory })
     this.#worker = worker
@@ -330,7 +330,7 @@ export class WorkerSupervisor {
     // The snapshot does not have the expired objects.
     this.#grace.end()
     const changes = this.#reach.restart().filter((change) => isAllowed(change, settings))
-    this.#post({ kind: 'snapshot', batch: { revision: store.revision, changes }, resolved })
+    this.#post({ kind: 'snapshot', batch: { revision: store.revision, changes }, dns })
     if (!(await isReady))
       throw new ForwardingError('STOPPED', this.#lastError ?? 'the worker exited')
   }

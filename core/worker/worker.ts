@@ -28,6 +28,7 @@ import type { TunnelDevices } from '../../forwarder/tunnels.ts'
 import { TextError } from '../../packet/text-value.ts'
 import { collectGarbage } from '../../runtime/garbage.ts'
 import { violatedInvariants } from '../../runtime/invariant.ts'
+import type { OwnServers } from '../../simulator/compile/dns-client.ts'
 import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
@@ -37,7 +38,7 @@ import { connectedAddresses } from './conntrack.ts'
 import { DpctlError, runDpctl } from './dpctl.ts'
 import { Inbox } from './inbox.ts'
 import { type DatapathSettings, type OpenedDatapath, openDatapath } from './open-datapath.ts'
-import { membersOf, type Releasable } from './resolved.ts'
+import { type DnsState, membersOf, type Releasable } from './resolved.ts'
 import { readStateFile, StateFile } from './state-file.ts'
 import { TrafficReports, wallTimeOf } from './traffic-reports.ts'
 import { tunnelDevices } from './tunnel.ts'
@@ -67,7 +68,7 @@ export type WorkerRequest =
   | {
       readonly kind: 'snapshot'
       readonly batch: ChangeBatch
-      readonly resolved: readonly ResolvedAddress[]
+      readonly dns: DnsState
     }
   | { readonly kind: 'batch'; readonly batch: ChangeBatch }
   | { readonly kind: 'newLink' }
@@ -154,6 +155,15 @@ function createMethods(
       )
       forwarder.setResolved(addresses.filter((_, at) => isIdle[at]).flatMap(membersOf), false)
       return isIdle
+    },
+    setDnsServers: (servers: OwnServers) => forwarder.setDnsServers(servers),
+    /** Returns for each port and address whether they have an open connection, and the time of the search. */
+    areConnected(pairs: readonly Pick<Releasable, 'port' | 'address'>[]) {
+      const begunMs = performance.now()
+      const ports = new Set(pairs.map(({ port }) => port))
+      const peers = connectedAddresses(datapath, forwarder.topology, ports)
+      const found = pairs.map(({ port, address }) => peers.get(port)?.has(address) === true)
+      return { found, spentMs: performance.now() - begunMs }
     },
     acceptsQueries: (port: string, queries: readonly UpstreamQuery[]) =>
       queries.map((query) => acceptsQuery(forwarder.topology, port, query)),
@@ -330,7 +340,8 @@ function handleRequest(
     case 'snapshot':
       forwarder.apply(request.batch)
       // Adoption would otherwise remove the flows of open connections to these addresses.
-      forwarder.setResolved(request.resolved, true)
+      forwarder.setResolved(request.dns.resolved, true)
+      forwarder.setDnsServers(request.dns.servers)
       forwarder.tls.restore(verified.load())
       forwarder.adopt(readStateFile(stateFile))
       if (mark.reach(request.batch.revision)) send({ kind: 'applied' })

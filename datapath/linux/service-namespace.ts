@@ -9,14 +9,18 @@ import { ip6Bytes } from './ip6-bytes.ts'
 import { inNamespace, inNewNamespace } from './namespace.ts'
 import { NetlinkSocket } from './netlink.ts'
 import { linkHeader, message, openLinks, routeProtocol } from './rtnetlink.ts'
-import { bind, check, close, open, setSocketOption, socket } from './syscall.ts'
+import { bind, check, close, connect, open, setSocketOption, socket } from './syscall.ts'
 
 const families = { inet: 2, inet6: 10 } as const
 const socketTypes = { tcp: 1, udp: 2 } as const
 /** O_CLOEXEC and SOCK_CLOEXEC. A child process would otherwise keep the namespace alive. */
 const closeOnExec = 0x80000
+const nonBlocking = 0x800
+const inProgress = -115
 const socketLevel = 1
 const reuseAddress = 2
+const tcpLevel = 6
+const maxSegment = 2
 const noArp = 0x80 // IFF_NOARP, linux/if.h
 
 /** The name of the namespace's end of its veth pair. */
@@ -31,6 +35,12 @@ export interface ServiceLink {
   readonly cidr: string
   /** If absent, the namespace reaches only its subnets, and sends to them without resolving neighbors. */
   readonly gateway?: string
+}
+
+/** An address and a port. */
+export interface SocketEnd {
+  readonly address: string
+  readonly port: number
 }
 
 /** A namespace with its veth pair. */
@@ -75,11 +85,26 @@ export class ServiceNamespace {
   /** Returns the descriptor of a bound socket. Node.js would open it later, in the host's namespace. */
   bind(protocol: keyof typeof socketTypes, address: string, port: number): number {
     const family = address.includes(':') ? families.inet6 : families.inet
-    const type = socketTypes[protocol] | closeOnExec
+    const type = socketTypes[protocol] | closeOnExec | nonBlocking
     const fd = this.enter(() => check('socket', socket(family, type, 0)))
     try {
       if (protocol === 'tcp') setSocketOption(fd, socketLevel, reuseAddress, 1)
       check(`bind ${address}`, bind(fd, socketAddress(family, address, port)))
+      return fd
+    } catch (error) {
+      close(fd)
+      throw error
+    }
+  }
+
+  /** Returns the descriptor of a TCP socket that has begun to connect. @throws SystemCallError */
+  connect(from: SocketEnd, to: SocketEnd, mss: number): number {
+    const family = to.address.includes(':') ? families.inet6 : families.inet
+    const fd = this.bind('tcp', from.address, from.port)
+    try {
+      setSocketOption(fd, tcpLevel, maxSegment, mss)
+      const result = connect(fd, socketAddress(family, to.address, to.port))
+      if (result !== inProgress) check(`connect ${to.address}`, result)
       return fd
     } catch (error) {
       close(fd)

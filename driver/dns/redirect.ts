@@ -3,7 +3,7 @@
  * match the name in each query, because one socket may query both servers.
  */
 import { groupBy } from '../../topology/group-by.ts'
-import { dockerResolver } from '../sandboxes.ts'
+import { dockerResolver } from '../../topology/policy/list.ts'
 
 /** The offset of the query name, after the UDP and DNS headers (RFC 1035, 4.1). */
 const nameOffset = 8 + 12

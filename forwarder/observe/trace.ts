@@ -81,11 +81,10 @@ export function walkIn(
   sim.context.tracedMember = member
   if (observesEgress === true) sim.observedChain = port.inbound
   sim.isTrackedReply = isTrackedReply
-  const usesProxy =
-    port === topology.dnsClients.proxy || (port.kind === 'bridge' && port.dnsClient !== undefined)
-  // Queries and responses of the DNS proxy bypass all devices, which only the entry for received packets knows.
+  const usesProxy = port.kind === 'bridge' && port.dnsClient !== undefined
+  // Queries for the DNS proxy bypass all devices, which only the entry for received packets knows.
   if (usesProxy && port.vport !== 0) simulate(topology, key, sim)
-  else simulateAgain(port, false, key, undefined, sim)
+  else simulateAgain(topology, port, false, key, undefined, sim)
   return sim
 }
 

@@ -73,6 +73,8 @@ export interface Grant {
   readonly address: string
   readonly ttlS: number
   readonly groups: readonly string[]
+  /** Set if the container has not asked. The names that it has asked for then stay ahead. */
+  readonly isPrefetched?: boolean
 }
 
 /** An address with its groups and names. */
@@ -140,6 +142,11 @@ export class ResolvedAddresses {
 
   namesOf(endpoint: string, address: string): readonly string[] {
     return (this.#tables.get(endpoint)?.get(address)?.names ?? []).map(([name]) => name)
+  }
+
+  /** Returns whether a DNS entry allows an address. */
+  isAllowed(endpoint: string, address: string): boolean {
+    return (this.#tables.get(endpoint)?.get(address)?.groups.length ?? 0) > 0
   }
 
   expiredNamesOf(endpoint: string, address: string): readonly string[] {
@@ -351,13 +358,16 @@ export class ResolvedAddresses {
     const nowMs = Date.now()
     const lines: AddressLine[] = []
     const unconfirmed = new Map<Stored, number>()
-    for (const { address, ttlS, groups } of grants) {
+    for (const { address, ttlS, groups, isPrefetched } of grants) {
       const stored = this.#touch(endpoint, address)
       const keepMs = Math.max(ttlS * 1000, this.#holdMs)
       const before = stored.names.find(([known]) => known === name)?.[1] ?? 0
       // The margin saves a write for each repeated lookup.
       const expiresMs = before >= nowMs + keepMs ? before : nowMs + Math.ceil(keepMs * 1.1)
+      const [latest] = stored.names
       stored.names = withName(stored.names, [name, expiresMs])
+      if (isPrefetched && latest !== undefined && latest[0] !== name)
+        stored.names = withName(stored.names, latest)
       const added = groups.filter((group) => !stored.groups.includes(group))
       if (added.length > 0) {
         stored.groups = [...stored.groups, ...added]

@@ -3,13 +3,17 @@
 import { join } from 'node:path'
 import type { Core, Feature } from '../../core/core.ts'
 import type { Settings } from '../../core/settings.ts'
+import { isWorkerDown } from '../../core/worker/down.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { resolvConf } from '../../topology/policy/dns-proxy.ts'
+import { errorMessage } from '../../values/error.ts'
 import { RecentContainers } from '../recent.ts'
 import { type AddressWorker, ResolvedAddresses } from './addresses.ts'
 import type { Lookups } from './lookups.ts'
 import type { JudgeQueries } from './member-servers.ts'
 import { DnsProxy } from './proxy.ts'
+import { openRelaySocket, type RelayDependencies } from './relay-sockets.ts'
+import { ConnectedPeers } from './reverse.ts'
 import { UpstreamServers } from './servers.ts'
 import { domainsOf, followResolvConf } from './upstream.ts'
 
@@ -22,6 +26,8 @@ export interface DnsFeature extends Feature {
   /** Returns the search domains that the C library of an endpoint's container may append to names. */
   readonly searchOf: (endpoint: string) => readonly string[]
   readonly settled: () => Promise<void>
+  /** Reports that an egress list has denied an address without a name. */
+  readonly noteDenied: (endpoint: string) => void
 }
 
 /** Returns the file that passes the resolved addresses to the next agent. */
@@ -46,6 +52,14 @@ export function startDnsProxy(
   >,
 ): DnsFeature {
   const { settings, timers, hostId, store, links, names, forwarding, containers, engineDns } = core
+  const relay: RelayDependencies = {
+    store,
+    links,
+    served: (endpoint) => proxy.served(endpoint),
+    gatewaysOf: (endpoint) =>
+      containers.records.ofEndpoint(endpoint)?.networks.flatMap(({ gateways = [] }) => gateways) ??
+      [],
+  }
   const servers = new UpstreamServers(scope, {
     store,
     hostId,
@@ -54,6 +68,14 @@ export function startDnsProxy(
     setting: settings.dnsServers ?? [],
     hostSettings: followResolvConf(resolvConf),
     file: join(settings.runDir, 'dns-servers'),
+    socketsOf: (endpoint) => (server, transport) =>
+      openRelaySocket(relay, endpoint, server, transport),
+    onChange: (own) =>
+      void forwarding.call('setDnsServers', own).catch((error: unknown) => {
+        // The next worker receives them at its start.
+        if (!isWorkerDown(error))
+          scope.warn(`cannot set the containers' DNS servers: ${errorMessage(error)}`)
+      }),
   })
   const worker: AddressWorker = {
     open: (members) => forwarding.call('openResolved', members),
@@ -62,14 +84,15 @@ export function startDnsProxy(
     resolve: (endpoint, name, isIpv6) => servers.of(endpoint).addressesOf(name, isIpv6),
   }
   const addresses = new ResolvedAddresses(scope, addressFileOf(settings), worker, timers.dnsHold)
-  forwarding.provideResolved(() => addresses.members())
+  forwarding.provideDns(() => ({ resolved: addresses.members(), servers: servers.own() }))
+  const peers = new ConnectedPeers(scope, (pairs) => forwarding.call('areConnected', pairs))
   const recent = new RecentContainers(store, addresses)
   const onNewLink = () => forwarding.handleNewLink()
   const judgeQueries: JudgeQueries = async (revision, port, queries) => {
     await forwarding.settled(revision)
     return forwarding.call('acceptsQueries', port, queries)
   }
-  const proxy = new DnsProxy(scope, {
+  const proxy: DnsProxy = new DnsProxy(scope, {
     store,
     hostId,
     links,
@@ -77,6 +100,7 @@ export function startDnsProxy(
     addresses,
     servers,
     judgeQueries,
+    isConnected: (port, address) => peers.has({ port, address }),
     onNewLink,
   })
   scope.watch({
@@ -93,5 +117,12 @@ export function startDnsProxy(
     ...domainsOf(containers.records.ofEndpoint(endpoint)?.config?.dnsSearch ?? []),
     ...servers.search(),
   ]
-  return { lookups: proxy, servers, recent, searchOf, settled: () => proxy.settled() }
+  return {
+    lookups: proxy,
+    servers,
+    recent,
+    searchOf,
+    settled: () => proxy.settled(),
+    noteDenied: (endpoint) => proxy.noteDenied(endpoint),
+  }
 }

@@ -16,7 +16,7 @@ export interface JudgedQuery {
   readonly name: string
   /** `observed` means that the egress list lacks the name, but is in observe mode. */
   readonly verdict: 'allowed' | 'denied' | 'observed'
-  /** Set for an unlisted reverse lookup, which many programs make unasked. It does not belong in an egress list. */
+  /** Set for a reverse lookup, which many programs make unasked, or its confirmation. It needs no entry. */
   readonly isIncidental?: boolean
 }
 

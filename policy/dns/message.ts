@@ -168,6 +168,27 @@ export function withId(message: Buffer, id: number): Buffer {
   return copy
 }
 
+/** Returns a query whose answer over UDP needs no fragments. */
+export function withoutFragments(message: Buffer): Buffer {
+  const optAt = (readName(message, headerSize)?.end ?? message.length) + 4
+  const isOpt = message.length >= optAt + 5 && message.readUIntBE(optAt, 3) === types.opt
+  if (!isOpt || message.readUInt16BE(optAt + 3) <= limits.udpSize) return message
+  const copy = Buffer.from(message)
+  copy.writeUInt16BE(limits.udpSize, optAt + 3)
+  return copy
+}
+
+/** Returns the names in the PTR records of an answer. */
+export function pointersOf({ bytes, records, answerCount }: Answer): readonly Timed[] {
+  return records
+    .slice(0, Math.min(answerCount, limits.chain))
+    .filter(({ type }) => type === types.ptr)
+    .flatMap(({ dataAt, ttlS }) => {
+      const text = readName(bytes, dataAt)?.name
+      return text === undefined ? [] : { text, ttlS }
+    })
+}
+
 /** Parses the answer to a query. Returns undefined if it is none. */
 export function readAnswer(bytes: Buffer, query: Buffer): Answer | undefined {
   const asked = readName(query, headerSize)

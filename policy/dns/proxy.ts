@@ -2,11 +2,10 @@
  * The DNS proxy of this host's containers. It follows the store, and has a namespace and a port only while a
  * container needs it.
  *
- *   container ─ simulator/service/dns-proxy.ts ─ listener.ts ─ resolver.ts ─ upstream.ts ─ the host's resolvers
+ *   container ─ simulator/service/dns-proxy.ts ─ listener.ts ─ resolver.ts ─ upstream.ts ─ the upstream servers
  *                                                           └─ addresses.ts ─ forwarding worker
  */
 
-import { LRUCache } from 'lru-cache'
 import type { MonitoredLinks } from '../../datapath/link.ts'
 import { innerName, ServiceNamespace } from '../../datapath/linux/service-namespace.ts'
 import { isHeld } from '../../driver/model/policy/hold.ts'
@@ -19,7 +18,7 @@ import { Emitter } from '../../runtime/emitter.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import { Offenders } from '../../runtime/offenders.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { onEvent, onStore } from '../../runtime/trigger.ts'
+import { onEvent } from '../../runtime/trigger.ts'
 import { hostCidr } from '../../topology/cidr.ts'
 import { isHoldChain, ownerIdOf } from '../../topology/generated.ts'
 import { aliasOf } from '../../topology/metadata.ts'
@@ -31,27 +30,22 @@ import {
   dnsProxyPortId,
   isDnsClient,
 } from '../../topology/policy/dns-proxy.ts'
-import { dnsGroupId } from '../../topology/policy/ids.ts'
 import { otherEndpointsOf, policyInForce } from '../../topology/policy/in-force.ts'
-import { entriesOf, type Policy, referencesIn } from '../../topology/policy/list.ts'
-import { localityOf, mayOpen, patternsMatching } from '../../topology/policy/names.ts'
+import { dnsProxyAddress, dnsProxyAddress6, type Policy } from '../../topology/policy/list.ts'
 import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Change, Store } from '../../topology/store/store.ts'
-import { cachedByIdentity } from '../../values/cache.ts'
 import { errorMessage } from '../../values/error.ts'
-import { valueAt } from '../../values/lookup.ts'
-import {
-  type Allowed,
-  limits as addressLimits,
-  type Grant,
-  type ResolvedAddresses,
-} from './addresses.ts'
+import { limits as addressLimits, type Grant, type ResolvedAddresses } from './addresses.ts'
+import { limits as aliasLimits } from './aliases.ts'
 import { Listener } from './listener.ts'
 import type { JudgedQuery, Lookups, ResolvedName } from './lookups.ts'
 import { type JudgeQueries, MemberServers } from './member-servers.ts'
 import { buildFailure } from './message.ts'
+import { Prefetcher, prefetchedNames } from './prefetch.ts'
+import type { Served } from './relay-sockets.ts'
 import { Resolver, type ResolverDependencies } from './resolver.ts'
 import type { UpstreamServers } from './servers.ts'
+import { AddressUpkeep } from './upkeep.ts'
 
 const linkName = 'midonet-dns'
 /** The namespace's own addresses. Their subnets contain the proxy's addresses, from which it sees all queries. */
@@ -69,6 +63,7 @@ export interface DnsProxyDependencies {
   readonly addresses: ResolvedAddresses
   readonly servers: UpstreamServers
   readonly judgeQueries: JudgeQueries
+  readonly isConnected: ResolverDependencies['isConnected']
   /** Makes the forwarding worker look for the proxy's interface. */
   readonly onNewLink: () => void
 }
@@ -88,6 +83,8 @@ interface ClientPlan {
 interface Client {
   plan: ClientPlan
   resolver: Resolver
+  /** The time of its last query, or 0. */
+  askedMs: number
   readonly listener: Listener
 }
 
@@ -100,14 +97,11 @@ export class DnsProxy implements Lookups {
   readonly #wanted = new Map<string, ClientPlan>()
   readonly #limited = new Offenders<string>()
   readonly #timedOut = new Offenders<string>()
+  readonly #crowded = new Offenders<string>()
   readonly #clients = new Map<string, Client>()
-  /** The addresses of the containers that have left a network, by sandbox. Each start of a container has a new one. */
-  readonly #departed = new LRUCache<string, readonly Allowed[]>({
-    maxSize: addressLimits.perEndpoint,
-    sizeCalculation: ({ length }) => length,
-  })
   readonly #loop: Loop
-  readonly #closing: Loop
+  readonly #upkeep: AddressUpkeep
+  readonly #prefetcher: Prefetcher
   #namespace: ServiceNamespace | undefined
   /** The pass that applies the last change of a plan. It never rejects. */
   #reconciled: Promise<void> = Promise.resolve()
@@ -116,29 +110,34 @@ export class DnsProxy implements Lookups {
 
   /** The caller passes each commit of the store to `follow`. */
   constructor(scope: Scope, dependencies: DnsProxyDependencies) {
-    const { links, addresses } = dependencies
+    const { links, addresses, servers } = dependencies
     this.#scope = scope
     this.#dependencies = dependencies
-    const cidrsOf = cachedByIdentity((list: ReturnType<typeof links.addresses>) =>
-      list.map(({ cidr }) => cidr),
-    )
+    this.#upkeep = new AddressUpkeep(scope, dependencies)
+    this.#prefetcher = new Prefetcher(scope, {
+      ask: (id, ...question) => servers.of(id).ask(...question),
+      open: (id, name, answer) => this.#clients.get(id)?.resolver.prefetch(name, answer) ?? false,
+      knownNames: (id) => new Set(addresses.resolvedBy(id).map(({ name }) => name)),
+    })
     const members = new MemberServers(dependencies.store, dependencies.judgeQueries)
     this.#shared = {
-      judgeOfMember: (id) => members.judgeOf(id, dependencies.servers.of(id)),
-      upstreamOf: (id) => dependencies.servers.of(id),
-      addresses: { add: (id, name, grants) => this.#add(id, name, grants) },
+      judgeOfMember: (id) => members.judgeOf(id, servers.of(id)),
+      upstreamOf: (id) => servers.of(id),
+      addresses: {
+        add: (id, name, grants) => this.#add(id, name, grants),
+        isAllowed: (id, address) => addresses.isAllowed(id, address),
+      },
+      isConnected: dependencies.isConnected,
       aliases: {
-        // An answer may arrive after its container has gone.
-        add: (id, ...answer) => this.#clients.has(id) && addresses.aliases.add(id, ...answer),
+        add: (id, ...answer) => {
+          // An answer may arrive after its container has gone.
+          if (this.#clients.has(id) && !addresses.aliases.add(id, ...answer))
+            this.#crowded.note(id, scope.clock.now())
+        },
         patternsOf: (id, name) => addresses.aliases.patternsOf(id, name),
       },
       now: () => scope.clock.now(),
-      localityOf: (address) =>
-        localityOf(
-          dependencies.store,
-          cidrsOf(address.includes(':') ? links.addresses6() : links.addresses()),
-          address,
-        ),
+      localityOf: (address) => this.#upkeep.localityOf(address),
       report: (query) => this.queries.emit(query),
       onTimeout: (id) => this.#timedOut.note(id, scope.clock.now()),
       onBusy: (id) => this.#noteLimit(id, 'it has too many unanswered queries'),
@@ -153,22 +152,6 @@ export class DnsProxy implements Lookups {
       problem: (reason) => ({ code: 'dns-proxy-failed', reason }),
       pass: () => this.#reconcile(),
     })
-    const hostCidrs = () =>
-      [...cidrsOf(links.addresses()), ...cidrsOf(links.addresses6())]
-        .filter((cidr) => !cidr.startsWith('fe80:'))
-        .join()
-    let judgedCidrs = ''
-    this.#closing = scope.loop({
-      name: 'dns-local-addresses',
-      triggers: [
-        onStore(dependencies.store, ({ kind, value }: Change) => kind === 'network' && !!value),
-        onEvent(links, () => addresses.endpoints().length > 0 && hostCidrs() !== judgedCidrs),
-      ],
-      pass: async () => {
-        judgedCidrs = hostCidrs()
-        return (await this.#closeForbidden()) ? idle : retryMs
-      },
-    })
     scope.onClose(() => this.#closeNamespace())
     scope.addProblems('the DNS proxy', () => this.#problems())
     this.resync()
@@ -177,6 +160,19 @@ export class DnsProxy implements Lookups {
   /** Resolves when the proxy listens for every endpoint in the store, or has failed to. */
   settled(): Promise<void> {
     return this.#reconciled
+  }
+
+  /** Returns what the queries to the own servers of an endpoint need, while the proxy serves it. */
+  served(endpoint: string): Served | undefined {
+    const [client, namespace] = [this.#clients.get(endpoint), this.#namespace]
+    return (
+      client && namespace && { namespace, aliases: client.plan.aliases, askedMs: client.askedMs }
+    )
+  }
+
+  /** Reports that an egress list has denied an address without a name. */
+  noteDenied(endpoint: string): void {
+    this.#prefetcher.noteDenied(endpoint)
   }
 
   namesOf(endpoint: string, address: string): readonly string[] {
@@ -199,7 +195,7 @@ export class DnsProxy implements Lookups {
       else addresses.distrust(id)
     const local = referrers(store, 'endpoint', 'host', hostId).map(({ id }) => id)
     for (const id of new Set([...this.#wanted.keys(), ...local])) this.#plan(id)
-    this.#regroup(addresses.endpoints().flatMap((id) => store.get('endpoint', id) ?? []))
+    this.#upkeep.regroup(addresses.endpoints().flatMap((id) => store.get('endpoint', id) ?? []))
     this.#reconciled = this.#loop.run()
   }
 
@@ -220,7 +216,7 @@ export class DnsProxy implements Lookups {
       touched.add(id)
       if (kind !== 'endpoint') continue
       if (before?.sandbox !== undefined && value?.sandbox === undefined && before.cni === undefined)
-        this.#keepForReturn(before.sandbox, addresses.allowedFor(id))
+        this.#upkeep.keepForReturn(before.sandbox, addresses.allowedFor(id))
       if (value === undefined) addresses.forget(id)
       else if (JSON.stringify(value.policy) !== JSON.stringify(before?.policy)) {
         addresses.distrust(id)
@@ -232,41 +228,7 @@ export class DnsProxy implements Lookups {
     }
     for (const id of touched) if (this.#plan(id)) isChanged = true
     if (isChanged) this.#reconciled = this.#loop.run()
-    this.#regroup(relisted.filter(({ host }) => host === hostId))
-  }
-
-  /**
-   * Applies the stored lists of containers to the addresses that they have resolved. A program that has cached an
-   * address can use a new entry at once, and its connections survive if an exact name replaces a wildcard.
-   */
-  #regroup(endpoints: readonly Endpoint[]): void {
-    const { store, addresses } = this.#dependencies
-    for (const endpoint of endpoints) {
-      const patterns = this.#changingPatternsOf(endpoint)
-      if (patterns === undefined) continue
-      const listed = new Set(patterns)
-      const groupsOf = (name: string, address: string) =>
-        patternsMatching(name)
-          .filter((pattern) => listed.has(pattern))
-          .filter((pattern) => mayOpen(pattern, address, this.#shared.localityOf(address)))
-          .map(dnsGroupId)
-      for (const { id, policy } of [endpoint, ...otherEndpointsOf(store, endpoint)])
-        if (policy?.egress !== undefined) addresses.regroup(id, groupsOf)
-      this.#closing.within(0)
-    }
-  }
-
-  /** Returns the DNS names in a container's egress lists and in their stored lists, or undefined if it has none. */
-  #changingPatternsOf(endpoint: Endpoint): readonly string[] | undefined {
-    const { store } = this.#dependencies
-    const all = [endpoint, ...otherEndpointsOf(store, endpoint)]
-    const lists = all.flatMap(({ writtenPolicy }) => referencesIn(writtenPolicy?.egress))
-    if (lists.length === 0) return undefined
-    const egress = new Set([
-      ...all.flatMap(({ policy }) => policy?.egress ?? []),
-      ...lists.flatMap((name) => store.get('policyList', name)?.entries ?? []),
-    ])
-    return patternsOf({ egress: [...egress] })
+    this.#upkeep.regroup(relisted.filter(({ host }) => host === hostId))
   }
 
   /** Each network of a container gets the addresses, because IPv4 and IPv6 may leave through different ones. */
@@ -293,63 +255,11 @@ export class DnsProxy implements Lookups {
     if (ports.length > 0) problems.push({ code: 'dns-limit', ports })
     for (const id of this.#timedOut.list(this.#scope.clock.now()))
       problems.push({ code: 'dns-lookup-timeout', container: displayName(id, names) })
-    return [...problems, ...servers.problems([...this.#wanted.keys()])]
-  }
-
-  #keepForReturn(sandbox: string, allowed: readonly Allowed[]): void {
-    if (allowed.length > 0) this.#departed.set(sandbox, allowed)
-  }
-
-  /** A program keeps its addresses when its container joins a network, or leaves one and returns. */
-  #inherit(endpoint: Endpoint, others: readonly string[]): void {
-    const { addresses } = this.#dependencies
-    const earlier = [
-      ...others.map((sibling) => addresses.allowedFor(sibling)),
-      valueAt(this.#departed, endpoint.sandbox) ?? [],
-    ].find(({ length }) => length > 0)
-    if (earlier === undefined) return
-    const isForbidden = this.#forbidding([endpoint])
-    addresses.inherit(
-      endpoint.id,
-      earlier.map((grant) => ({
-        ...grant,
-        groups: grant.groups.filter((group) => !isForbidden(group, grant.address)),
-      })),
-    )
-  }
-
-  /**
-   * Closes the addresses that their entries may no longer open, and those of names that a stored list has lost.
-   * Returns false if the worker has yet to do so.
-   */
-  #closeForbidden(): Promise<boolean> {
-    const { store, addresses } = this.#dependencies
-    const endpoints = addresses.endpoints().flatMap((id) => store.get('endpoint', id) ?? [])
-    const isForbidden = this.#forbidding(endpoints)
-    const groupOf = new Map<string, string>()
-    const listed = new Map(
-      endpoints.map((endpoint) => {
-        const patterns = this.#changingPatternsOf(endpoint)
-        for (const pattern of patterns ?? [])
-          if (!groupOf.has(pattern)) groupOf.set(pattern, dnsGroupId(pattern))
-        return [endpoint.id, patterns && new Set(patterns.map((pattern) => groupOf.get(pattern)))]
-      }),
-    )
-    return addresses.revoke(
-      (group, address, id) => listed.get(id)?.has(group) === false || isForbidden(group, address),
-    )
-  }
-
-  /** Returns a test of whether the DNS entry of a group, in the lists of some containers, must not open an address. */
-  #forbidding(endpoints: readonly Endpoint[]): (group: string, address: string) => boolean {
-    const names = endpoints
-      .flatMap((endpoint) => [endpoint, ...siblingsOf(this.#dependencies.store, endpoint)])
-      .flatMap(({ policy }) => patternsOf(policy))
-    const patterns = new Map([...new Set(names)].map((pattern) => [dnsGroupId(pattern), pattern]))
-    return (group, address) => {
-      const pattern = patterns.get(group)
-      return pattern !== undefined && !mayOpen(pattern, address, this.#shared.localityOf(address))
+    for (const id of this.#crowded.list(this.#scope.clock.now())) {
+      const container = displayName(id, names)
+      problems.push({ code: 'dns-target-limit', container, limit: aliasLimits.targets })
     }
+    return [...problems, ...servers.problems([...this.#wanted.keys()])]
   }
 
   /** Updates the plan of an endpoint, and returns whether it has changed. */
@@ -371,7 +281,7 @@ export class DnsProxy implements Lookups {
     )
     const policy = policyInForce(store, endpoint)
     const plan = { aliases, policy, mtu: network.mtu, others, isHeld: isHeld(store, id) }
-    if (endpoint.policy?.egress !== undefined) this.#inherit(endpoint, others)
+    if (endpoint.policy?.egress !== undefined) this.#upkeep.inherit(endpoint, others)
     if (JSON.stringify(plan) === JSON.stringify(this.#wanted.get(id))) return false
     this.#wanted.set(id, plan)
     const client = this.#clients.get(id)
@@ -379,8 +289,18 @@ export class DnsProxy implements Lookups {
     if (client !== undefined && `${client.plan.aliases}` === `${aliases}`) {
       client.resolver = new Resolver(this.#shared, id, plan.policy, plan.mtu)
       client.plan = plan
+      this.#prefetch(id, plan)
     }
     return true
+  }
+
+  #prefetch(id: string, { policy, aliases, isHeld }: ClientPlan): void {
+    this.#prefetcher.follow(id, isHeld ? [] : prefetchedNames(policy), aliases)
+  }
+
+  #drop(id: string): void {
+    this.#clients.delete(id)
+    this.#prefetcher.forget(id)
   }
 
   async #reconcile(): Promise<number> {
@@ -408,14 +328,17 @@ export class DnsProxy implements Lookups {
     const link = { name: linkName, mac: formatMac(dnsProxyMac), cidr: ownCidrs.ipv4 }
     const namespace = new ServiceNamespace(this.#dependencies.links, link)
     this.#namespace = namespace
+    namespace.links.setRoute({ dst: '0.0.0.0/0', gateway: dnsProxyAddress, interface: innerName })
     this.#dependencies.onNewLink()
     return namespace
   }
 
   #closeNamespace(): void {
     const namespace = this.#namespace
-    for (const { listener } of this.#clients.values()) listener.close()
-    this.#clients.clear()
+    for (const [id, { listener }] of this.#clients) {
+      listener.close()
+      this.#drop(id)
+    }
     this.#namespace = undefined
     namespace?.close()
   }
@@ -425,7 +348,7 @@ export class DnsProxy implements Lookups {
     const errors: unknown[] = []
     for (const [id, { plan, listener }] of this.#clients) {
       if (this.#wanted.get(id) === plan) continue
-      this.#clients.delete(id)
+      this.#drop(id)
       try {
         listener.close()
         for (const alias of plan.aliases) namespace.links.removeAddress(innerName, hostCidr(alias))
@@ -455,33 +378,34 @@ export class DnsProxy implements Lookups {
   #listen(namespace: ServiceNamespace, id: string, plan: ClientPlan): Client {
     const { aliases, policy, mtu } = plan
     for (const alias of aliases) {
-      if (alias.includes(':')) namespace.links.addAddress(innerName, ownCidrs.ipv6)
+      if (alias.includes(':')) {
+        namespace.links.addAddress(innerName, ownCidrs.ipv6)
+        namespace.links.setRoute({ dst: '::/0', gateway: dnsProxyAddress6, interface: innerName })
+      }
       namespace.links.addAddress(innerName, hostCidr(alias))
     }
     const resolver = new Resolver(this.#shared, id, policy, mtu)
     const warn = (reason: string) => this.#warn(id, reason)
+    const { clock } = this.#scope
     const listener = new Listener({
       warn,
       limited: (reason) => this.#noteLimit(id, reason),
       addresses: aliases,
       bind: (protocol, address) => namespace.bind(protocol, address, dnsPort),
       async respond(message, transport, _, onCached) {
+        client.askedMs = clock.now()
         // A client would cache the denial of a name that its list may yet allow.
         if (client.plan.isHeld) return buildFailure(message)
         return client.resolver.respond(message, transport, onCached)
       },
       failed: (error) => {
-        this.#clients.delete(id)
+        this.#drop(id)
         warn(errorMessage(error))
         this.#loop.within(0)
       },
     })
-    const client: Client = { plan, resolver, listener }
+    const client: Client = { plan, resolver, listener, askedMs: 0 }
+    this.#prefetch(id, plan)
     return client
   }
-}
-
-/** Returns the names of the DNS entries in a policy. */
-function patternsOf(policy: Policy | undefined): readonly string[] {
-  return entriesOf(policy, 'egress').flatMap(({ peer }) => (peer.kind === 'dns' ? peer.name : []))
 }

@@ -25,6 +25,7 @@ import {
   type DnsQuery,
   isRelayable,
   limits as messageLimits,
+  pointersOf,
   questionOf,
   rcodes,
   readQuery,
@@ -32,6 +33,7 @@ import {
   type Transport,
   types,
 } from './message.ts'
+import { listsAddress, reversedAddress } from './reverse.ts'
 import type { Server, Upstream } from './upstream.ts'
 
 /** The limits of one container's lookups. */
@@ -48,6 +50,8 @@ export const limits = {
   /** The denied names that are remembered, and the time within which a client appends its search domains to one. */
   denied: 256,
   searchMs: 30_000,
+  /** The time for which the reverse name of a peer, and the name that it points to, resolve after its lookup. */
+  peerS: 60,
 } as const
 
 /**
@@ -66,8 +70,12 @@ export interface ResolverDependencies {
   judgeOfMember(
     endpoint: string,
   ): ((transport: Transport) => Promise<readonly Server[]>) | undefined
-  readonly addresses: Pick<ResolvedAddresses, 'add'>
-  readonly aliases: Pick<Aliases, 'add' | 'patternsOf'>
+  readonly addresses: Pick<ResolvedAddresses, 'add' | 'isAllowed'>
+  readonly aliases: Pick<Aliases, 'patternsOf'> & {
+    add(...answer: Parameters<Aliases['add']>): void
+  }
+  /** Returns whether an address has an open connection with an endpoint, or undefined if that is unknown. */
+  isConnected(endpoint: string, address: string): Promise<boolean | undefined>
   /** A monotonic clock in milliseconds. */
   now(): number
   localityOf(address: string): Locality
@@ -91,10 +99,14 @@ interface Request {
 /** A label that no zone has, so that only a wildcard record answers for it. */
 const unknownLabel = randomBytes(10).toString('hex')
 
+/** Stands for a DNS entry in the aliases of peers. No list has it, so their names resolve but open nothing. */
+const ofPeer = '.'
+
 /** The resolver of one endpoint. */
 export class Resolver {
   readonly #dependencies: ResolverDependencies
   readonly #endpoint: string
+  readonly #policy: Policy | undefined
   readonly #egress: readonly PolicyEntry[]
   /** The verdict for a name that no DNS entry matches. */
   readonly #otherwise: JudgedQuery['verdict']
@@ -119,6 +131,7 @@ export class Resolver {
     this.#dependencies = dependencies
     this.#endpoint = endpoint
     this.#cache = new AnswerCache(dependencies.now)
+    this.#policy = policy
     this.#egress = entriesOf(policy, 'egress')
     const isOpen = policy?.egress === undefined || resolvesAnyName(this.#egress)
     this.#otherwise = isOpen ? 'allowed' : policy.observes === true ? 'observed' : 'denied'
@@ -144,6 +157,11 @@ export class Resolver {
     return this.#answer({ ...request, servers })
   }
 
+  /** Allows the addresses of a listed name that the container has not asked for. */
+  prefetch(name: string, answer: Answer): boolean | Promise<boolean> {
+    return this.#open(name, patternsFor(this.#egress, name), answer, true)
+  }
+
   async #answer(request: Request): Promise<Buffer> {
     const { query, transport, servers } = request
     const { name, type } = query
@@ -153,10 +171,13 @@ export class Resolver {
     // The name without the search domain has been reported.
     if (typeof searchRcode === 'number') return buildEmptyResponse(query, searchRcode)
     const otherwise = servers?.length === 0 ? 'denied' : this.#otherwise
-    const verdict = patterns.length > 0 ? 'allowed' : otherwise
+    const isUnlisted = patterns.length === 0
+    const isOfPeer = isUnlisted && this.#otherwise === 'denied' && (await this.#isOfPeer(query))
+    if (isOfPeer === undefined) return buildEmptyResponse(query, rcodes.servFail)
+    const verdict = !isUnlisted || isOfPeer ? 'allowed' : otherwise
     if (verdict === 'denied') this.#deniedMs.set(name, this.#dependencies.now())
     const isIncidental =
-      patterns.length === 0 && type === types.ptr && /\.(in-addr|ip6)\.arpa$/.test(name)
+      isOfPeer || (isUnlisted && type === types.ptr && /\.(in-addr|ip6)\.arpa$/.test(name))
     this.#dependencies.report({
       endpoint: this.#endpoint,
       name,
@@ -167,8 +188,30 @@ export class Resolver {
     if (rcode !== undefined) return buildEmptyResponse(query, rcode)
     const answer = await this.#resolve(request, patterns)
     if (answer === undefined) return buildEmptyResponse(query, rcodes.servFail)
+    if (type === types.ptr && this.#otherwise === 'denied' && reversedAddress(name) !== undefined)
+      this.#notePeer(pointersOf(answer).map(({ text }) => text))
     const build = this.#isTransparent ? buildRelayedResponse : buildResponse
     return build(query, answer, responseSize(query, transport, this.#udpSize))
+  }
+
+  /** Returns whether a query is the reverse lookup of an allowed peer, or confirms one. Undefined if that is unknown. */
+  async #isOfPeer({ name, type }: DnsQuery): Promise<boolean | undefined> {
+    const { addresses, aliases, isConnected } = this.#dependencies
+    if (aliases.patternsOf(this.#endpoint, name).includes(ofPeer)) return true
+    const address = type === types.ptr ? reversedAddress(name) : undefined
+    if (address === undefined) return false
+    if (addresses.isAllowed(this.#endpoint, address) || listsAddress(this.#policy, address))
+      return true
+    // Only the connection shows which address a keyword, or a missing ingress list, has admitted.
+    const isPeer = await this.#counted(() => isConnected(this.#endpoint, address))
+    if (isPeer === undefined) this.#dependencies.onTimeout(this.#endpoint)
+    if (isPeer) this.#notePeer([name])
+    return isPeer
+  }
+
+  #notePeer(names: readonly string[]): void {
+    const targets = names.map((text) => ({ text, ttlS: limits.peerS }))
+    this.#dependencies.aliases.add(this.#endpoint, [ofPeer], targets)
   }
 
   /** Returns the answer once its addresses are open. */
@@ -262,16 +305,21 @@ export class Resolver {
   }
 
   /** Returns whether the container may receive the answer. */
-  #open(name: string, patterns: readonly string[], answer: Answer): boolean | Promise<boolean> {
+  #open(
+    name: string,
+    patterns: readonly string[],
+    answer: Answer,
+    isPrefetched = false,
+  ): boolean | Promise<boolean> {
     const { addresses, aliases, localityOf } = this.#dependencies
-    aliases.add(this.#endpoint, patterns, answer.aliases)
+    if (!isPrefetched) aliases.add(this.#endpoint, patterns, answer.aliases)
     if (answer.addresses.length === 0) return true
     const grants = answer.addresses.map(({ text: address, ttlS }) => {
       const opening = patterns.filter((pattern) => mayOpen(pattern, address, localityOf(address)))
-      return { address, ttlS, groups: opening.map(dnsGroupId) }
+      return { address, ttlS, groups: opening.map(dnsGroupId), isPrefetched }
     })
     const opened = addresses.add(this.#endpoint, name, grants)
-    if (opened === true) return true
+    if (opened === true || isPrefetched) return opened
     // Observe mode denies nothing.
     if (this.#isTransparent)
       return orAfter(limits.observedConfirmMs, opened, false).then(() => true)

@@ -11,6 +11,7 @@ import type { Findings } from '../../runtime/health.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
+import type { OwnServers } from '../../simulator/compile/dns-client.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import { resolvConf } from '../../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress6 } from '../../topology/policy/list.ts'
@@ -18,6 +19,7 @@ import { referrers, siblingsOf } from '../../topology/referrers.ts'
 import type { Store } from '../../topology/store/store.ts'
 import {
   domainsOf,
+  type OpenSocket,
   type ResolverSettings,
   type Server,
   serversAt,
@@ -43,6 +45,10 @@ export interface ServersDependencies {
   readonly hostSettings: () => ResolverSettings
   /** The file that passes the containers' own servers to the next agent, because Docker names them only once. */
   readonly file: string
+  /** Returns the sockets for the own servers of an endpoint's container. */
+  readonly socketsOf: (endpoint: string) => OpenSocket
+  /** Called after a change of the containers' own servers. */
+  readonly onChange: (own: OwnServers) => void
 }
 
 /** The DNS servers of one container, as Docker has passed them. */
@@ -85,6 +91,7 @@ export class UpstreamServers {
       load: (text = '') => {
         for (const [endpoint, ...servers] of fromJsonLines(text, isLine).values)
           this.#add({ endpoint, servers })
+        dependencies.onChange(this.own())
       },
       content: () =>
         toJsonLines([...this.#own].map(([endpoint, { given }]) => [endpoint, ...given])),
@@ -94,7 +101,7 @@ export class UpstreamServers {
       name: 'dns-given-servers',
       source: engineDns.given,
       handle: (given) => {
-        if (this.#add(given)) this.#file.saveNow()
+        if (this.#add(given)) this.#publish()
       },
       resync,
     })
@@ -110,6 +117,15 @@ export class UpstreamServers {
   /** Returns the servers of an endpoint. */
   of(endpoint: string): Upstream {
     return this.#own.get(endpoint)?.upstream ?? this.shared
+  }
+
+  /** Returns the own servers of all containers that have any. */
+  own(): OwnServers {
+    return new Map(
+      [...this.#own].flatMap(([id, { upstream }]) =>
+        upstream ? [[id, upstream.servers().map(({ address }) => address)]] : [],
+      ),
+    )
   }
 
   /** Returns the search domains that a container may have without its own. */
@@ -161,8 +177,9 @@ export class UpstreamServers {
     return value
   }
 
-  #upstreamOf(servers: () => readonly Server[]): Upstream {
+  #upstreamOf(servers: () => readonly Server[], endpoint?: string): Upstream {
     return new Upstream(servers, {
+      ...(endpoint !== undefined && { open: this.#dependencies.socketsOf(endpoint) }),
       onSilence: () => this.#probes.within(limits.probeMs),
       onShortage: ({ message }) => {
         this.#shortage = { reason: message, endMs: this.#scope.clock.now() + limits.shortageMs }
@@ -181,7 +198,7 @@ export class UpstreamServers {
     const servers = serversAt(
       given.filter((server) => isOutsideContainer(server) && !self.includes(server)),
     )
-    const upstream = servers.length > 0 ? this.#upstreamOf(() => servers) : undefined
+    const upstream = servers.length > 0 ? this.#upstreamOf(() => servers, id) : undefined
     this.#own.set(id, { given, upstream })
     return true
   }
@@ -199,11 +216,17 @@ export class UpstreamServers {
         .find((servers) => servers !== undefined)
       if (own === undefined) continue
       for (const member of all.filter((other) => !this.#own.has(other))) {
-        this.#own.set(member, own)
+        const upstream = own.upstream && this.#upstreamOf(own.upstream.servers, member)
+        this.#own.set(member, { ...own, upstream })
         isChanged = true
       }
     }
-    if (isChanged) this.#file.saveNow()
+    if (isChanged) this.#publish()
+  }
+
+  #publish(): void {
+    this.#dependencies.onChange(this.own())
+    this.#file.saveNow()
   }
 
   /** Reports the lists of servers that do not even answer a probe, which a container's slow names cannot cause. */

@@ -1,9 +1,9 @@
-/** Queries to the host's resolvers. Each has a random id, and its own socket with a random port (RFC 5452). */
+/** Queries to upstream servers. Each has a random id, and its own socket with a random port (RFC 5452). */
 
 import { randomInt } from 'node:crypto'
 import { createSocket } from 'node:dgram'
 import { readFileSync } from 'node:fs'
-import { connect, isIP } from 'node:net'
+import { connect, isIP, Socket } from 'node:net'
 import { LRUCache } from 'lru-cache'
 import { dnsPort, isDnsProxyAddress } from '../../topology/policy/dns-proxy.ts'
 import { errorMessage, hasCode } from '../../values/error.ts'
@@ -18,6 +18,7 @@ import {
   type Transport,
   types,
   withId,
+  withoutFragments,
 } from './message.ts'
 
 /** The limits of upstream queries. */
@@ -102,8 +103,12 @@ export function followResolvConf(path: string): () => ResolverSettings {
   }
 }
 
-/** The receivers of the failures of questions. */
-export interface UpstreamEvents {
+/** Returns the socket of one query, which is connecting if it is of TCP, or undefined for a socket of the host. */
+export type OpenSocket = (server: Server, transport: Transport) => number | undefined
+
+/** The sockets of the queries, and the receivers of their failures. */
+export interface UpstreamSettings {
+  readonly open?: OpenSocket
   /** Called after each question that leaves all servers silent. */
   readonly onSilence?: () => void
   /** Called if this host has no resources to send a query. */
@@ -113,13 +118,13 @@ export interface UpstreamEvents {
 /** A list of servers. As in the C library, an earlier server takes precedence in every query. */
 export class Upstream {
   readonly servers: () => readonly Server[]
-  readonly #events: UpstreamEvents
+  readonly #settings: UpstreamSettings
   /** By server, the number of questions that it has left without a response since its last one. */
   readonly #silences = new LRUCache<string, number>({ max: 4 * limits.servers })
 
-  constructor(servers: () => readonly Server[], events: UpstreamEvents = {}) {
+  constructor(servers: () => readonly Server[], settings: UpstreamSettings = {}) {
     this.servers = servers
-    this.#events = events
+    this.#settings = settings
   }
 
   /** Whether all servers have stopped responding. The cause may also be names that take them too long. */
@@ -130,7 +135,10 @@ export class Upstream {
     )
   }
 
-  /** Returns the final answer of the first server that has one, or undefined if none gives one in time. */
+  /**
+   * Returns the final answer of the first server that has one, or undefined if none gives one in time. Without a
+   * `client`, nobody waits for it, so a failure does not count against the servers.
+   */
   ask(
     name: string,
     type: number,
@@ -138,7 +146,7 @@ export class Upstream {
     client?: DnsQuery,
   ): Promise<Answer | undefined> {
     const build: QueryBuilder = (id, hasEdns) => buildQuery(id, name, type, hasEdns, client)
-    return this.#exchange({ build, transport, isRelayed: false })
+    return this.#exchange({ build, transport, isRelayed: false, isAwaited: !!client })
   }
 
   /**
@@ -150,7 +158,10 @@ export class Upstream {
     transport: Transport,
     servers?: readonly Server[],
   ): Promise<Answer | undefined> {
-    return this.#exchange({ build: (id) => withId(query, id), transport, isRelayed: true }, servers)
+    // Only the first fragment of a reply to a container's address would return to the proxy.
+    const sent = this.#settings.open === undefined ? query : withoutFragments(query)
+    const build: QueryBuilder = (id) => withId(sent, id)
+    return this.#exchange({ build, transport, isRelayed: true, isAwaited: true }, servers)
   }
 
   #exchange(question: Question, servers = this.servers()): Promise<Answer | undefined> {
@@ -162,13 +173,13 @@ export class Upstream {
       }),
     )
     return new Promise((resolve) => {
-      const exchange = new Exchange(attempts, question, (answer) => {
+      const exchange = new Exchange(attempts, question, this.#settings.open, (answer) => {
         for (const { server, state, hasResponded, shortage } of attempts)
-          if (shortage !== undefined) this.#events.onShortage?.(shortage)
-          else if (state !== 'unasked')
+          if (shortage !== undefined) this.#settings.onShortage?.(shortage)
+          else if (state !== 'unasked' && (hasResponded || question.isAwaited))
             this.#silences.set(keyOf(server), hasResponded ? 0 : this.#silencesOf(server) + 1)
         resolve(answer)
-        if (answer === undefined && this.isSilent) this.#events.onSilence?.()
+        if (answer === undefined && this.isSilent) this.#settings.onSilence?.()
       })
       exchange.start()
     })
@@ -208,6 +219,7 @@ interface Question {
   readonly transport: Transport
   /** Whether the message is the client's own. */
   readonly isRelayed: boolean
+  readonly isAwaited: boolean
 }
 
 /** The part of one server in an exchange. */
@@ -228,6 +240,7 @@ interface Attempt {
 class Exchange {
   readonly #attempts: readonly Attempt[]
   readonly #question: Question
+  readonly #open: OpenSocket | undefined
   readonly #done: Receiver
   readonly #closers: (() => void)[] = []
   readonly #startMs = performance.now()
@@ -235,9 +248,15 @@ class Exchange {
   #patience: NodeJS.Timeout | undefined
   #isOver = false
 
-  constructor(attempts: readonly Attempt[], question: Question, done: Receiver) {
+  constructor(
+    attempts: readonly Attempt[],
+    question: Question,
+    open: OpenSocket | undefined,
+    done: Receiver,
+  ) {
     this.#attempts = attempts
     this.#question = question
+    this.#open = open
     this.#done = done
   }
 
@@ -253,7 +272,7 @@ class Exchange {
       if (attempt.state === 'answered') return
       if (attempt.state !== 'unasked') continue
       attempt.state = 'asked'
-      this.#send(attempt, this.#question.transport === 'tcp' ? askOverTcp : askOverUdp, true)
+      this.#send(attempt, this.#question.transport, true)
       if (!attempt.isSilent) return
     }
   }
@@ -263,7 +282,7 @@ class Exchange {
     const retry = () => {
       for (const attempt of this.#attempts)
         if (attempt.state === 'asked' && this.#question.transport !== 'tcp')
-          this.#send(attempt, askOverUdp, true)
+          this.#send(attempt, 'udp', true)
       this.#askNext()
       this.#retryLater()
     }
@@ -272,17 +291,17 @@ class Exchange {
       leftMs > limits.retryMs ? setTimeout(retry, limits.retryMs) : setTimeout(giveUp, leftMs)
   }
 
-  #send(attempt: Attempt, transport: typeof askOverUdp, hasEdns: boolean): void {
+  #send(attempt: Attempt, transport: Transport, hasEdns: boolean): void {
     const query = this.#question.build(randomInt(0x1_0000), hasEdns)
     let isReceived = false
-    const close = transport(attempt.server, query, (answer, error) => {
+    const receive: Receiver = (answer, error) => {
       if (this.#isOver || isReceived || attempt.state !== 'asked') return
       isReceived = true
       attempt.hasResponded ||= answer !== undefined
       if (shortages.some((code) => hasCode(error, code))) attempt.shortage = error
       const isOwn = !this.#question.isRelayed
       const isPartial = isOwn && answer?.isTruncated === true
-      if (isPartial && transport === askOverUdp) return this.#send(attempt, askOverTcp, hasEdns)
+      if (isPartial && transport === 'udp') return this.#send(attempt, 'tcp', hasEdns)
       if (isOwn && answer?.rcode === rcodes.formErr && hasEdns)
         return this.#send(attempt, transport, false)
       if (answer === undefined || isPartial || isFailure(answer))
@@ -290,8 +309,14 @@ class Exchange {
       else Object.assign(attempt, { state: 'answered', answer })
       this.#askNext()
       this.#decide()
-    })
-    this.#closers.push(close)
+    }
+    try {
+      const fd = this.#open?.(attempt.server, transport)
+      const ask = transport === 'tcp' ? askOverTcp : askOverUdp
+      this.#closers.push(ask(attempt.server, fd, query, receive))
+    } catch (error) {
+      queueMicrotask(() => receive(undefined, error instanceof Error ? error : undefined))
+    }
   }
 
   /** Ends the exchange with the first answer in the order of the servers, once the earlier ones have had their time. */
@@ -326,7 +351,12 @@ class Exchange {
 }
 
 /** Sends a query and returns a function that closes its socket. `receive` is never called synchronously. */
-function askOverUdp({ address, port }: Server, query: Buffer, receive: Receiver): () => void {
+function askOverUdp(
+  { address, port }: Server,
+  fd: number | undefined,
+  query: Buffer,
+  receive: Receiver,
+): () => void {
   const family = address.includes(':') ? 6 : 4
   const socket = createSocket({
     type: `udp${family}`,
@@ -340,12 +370,19 @@ function askOverUdp({ address, port }: Server, query: Buffer, receive: Receiver)
     if (answer !== undefined) receive(answer)
   })
   socket.once('connect', () => socket.send(query, (error) => error && fail(error)))
+  if (fd !== undefined) socket.bind({ fd })
   socket.connect(port, address)
   return () => socket.close()
 }
 
-function askOverTcp({ address, port }: Server, query: Buffer, receive: Receiver): () => void {
-  const socket = connect({ host: address, port, noDelay: true })
+function askOverTcp(
+  { address, port }: Server,
+  fd: number | undefined,
+  query: Buffer,
+  receive: Receiver,
+): () => void {
+  const socket =
+    fd === undefined ? connect({ host: address, port, noDelay: true }) : new Socket({ fd })
   let received = Buffer.alloc(0)
   socket.on('error', (error) => receive(undefined, error))
   socket.on('close', () => receive(undefined))

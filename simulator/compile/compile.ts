@@ -122,6 +122,7 @@ export function compileBridgePort(
     tls: undefined,
     awaitsNames: false,
     dnsClient: undefined,
+    dnsRelay: undefined,
     ...portState(port, zone),
   }
 }

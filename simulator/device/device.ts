@@ -28,7 +28,7 @@ import type { AnyAddress, Tag } from '../table/tag.ts'
 import type { VirtualBalancer } from './balancer.ts'
 import type { RemotePort, VtepEnd } from './remote.ts'
 import type { Check, NatAction } from './rule.ts'
-import type { DnsClient, VirtualContainer, VirtualMachine } from './workload.ts'
+import type { DnsClient, DnsRelay, VirtualContainer, VirtualMachine } from './workload.ts'
 
 /** A port, bridge or router, each of which can have chains. */
 export interface Filtered {
@@ -88,6 +88,7 @@ export interface VirtualBridgePort extends PortState {
   tls: TlsConnections | undefined
   /** Defined for a local container whose queries go to the DNS proxy. */
   dnsClient: DnsClient | undefined
+  dnsRelay: DnsRelay | undefined
 }
 
 /** A port of any device. */

@@ -1,6 +1,8 @@
 /** The workload behind a bridge port: a VM or a container. */
 import type { Cidr } from '../../packet/address.ts'
 import type { Words6 } from '../../packet/address6.ts'
+import type { AnyAddress } from '../table/tag.ts'
+import type { VirtualPort } from './device.ts'
 
 /** An OpenStack VM. */
 export interface VirtualMachine {
@@ -32,6 +34,16 @@ export interface DnsClient {
   readonly mac: number
   readonly address: number | undefined
   readonly address6: Words6 | undefined
+  /** The id of its gateway, if that is a virtual router. */
+  readonly routerPort: string | undefined
+}
+
+/** A container's own DNS servers, which the proxy asks through the container's port. */
+export interface DnsRelay {
+  readonly servers: readonly AnyAddress[]
+  readonly proxy: VirtualPort
+  /** The key of the container's port, from which its aliases are derived. */
+  readonly tunnelKey: number
 }
 
 /** The addresses that may be used with one MAC address. */

@@ -385,7 +385,9 @@ const dropReasons = {
 
   // The DNS proxy
   'dns-proxy-not-running': { text: 'the DNS proxy is not running' },
-  'dns-proxy-not-dns': { text: 'the DNS proxy may send only DNS responses' },
+  'dns-proxy-not-dns': {
+    text: "the DNS proxy may send only responses, and queries to a container's own servers",
+  },
   'dns-proxy-unknown-alias': { text: "the DNS proxy's alias matches no container on this host" },
 
   // The forwarder, outside a simulation

@@ -5,6 +5,7 @@ import type { VirtualPort } from '../device/device.ts'
 import type { RemotePort } from '../device/remote.ts'
 import { type Errand, errands } from '../device/tunnel-key.ts'
 import { fitsTunnel } from '../router/link-mtu.ts'
+import { asReplyTo } from '../service/dns-relay.ts'
 import { goesDirectly, sendToVtep } from '../tunnel/vtep.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { passOut } from './filter.ts'
@@ -20,6 +21,13 @@ export function leavePort(sim: Simulation, port: VirtualPort): VirtualPort | und
   // The port's host applies its chain and mirrors.
   if (port.remote !== undefined && !goesDirectly(sim, port))
     return sendAway(sim, port, port.remote, errands.deliver)
+  if (port.kind === 'bridge' && port.dnsRelay !== undefined && port.dnsClient !== undefined) {
+    const { proxy } = port.dnsRelay
+    if (!sim.isFlood && asReplyTo(sim, port.dnsClient, port.dnsRelay)) {
+      sim.tag(proxy.tag)
+      return exitPort(sim, proxy)
+    }
+  }
   if (port.mirrors !== undefined) mirrorAt(sim, port, 'preOut')
   if (port.outbound !== undefined && !passOut(sim, port, port.outbound)) return undefined
   return exitPort(sim, port)

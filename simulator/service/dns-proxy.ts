@@ -4,9 +4,11 @@
  *
  *   container:p → proxy address:53    becomes    proxy address:p → alias:53
  *   alias:53 → proxy address:p        becomes    proxy address:53 → container:p
+ *
+ * dns-relay.ts has the path from the proxy to a container's own servers.
  */
 import { addressAt, equalWords6 } from '../../packet/address6.ts'
-import { etherTypeIpv4, etherTypeIpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
+import { etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
 import { etherType, ipSrc, ipSrcWord, tpDst, tpSrc, vlanTci } from '../../packet/key-fields.ts'
 import { aliasOf, readAlias } from '../../topology/metadata.ts'
 import {
@@ -16,15 +18,17 @@ import {
   dnsProxyIp6,
   dnsProxyMac,
 } from '../../topology/policy/dns-proxy.ts'
-import type { VirtualPort } from '../device/device.ts'
+import type { VirtualBridgePort, VirtualPort } from '../device/device.ts'
 import type { AnyAddress } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
+import { deliver } from './deliver.ts'
+import { asQueryOf } from './dns-relay.ts'
 import {
   aliasKeyOf,
-  deliver,
+  hasPorts,
   isAddressedTo,
   portOfAliasKey,
-  unfragmentedProtocol,
+  rewriteAddress,
   type WorkloadFinder,
 } from './host-service.ts'
 
@@ -34,13 +38,9 @@ export interface DnsProxyFinder extends WorkloadFinder {
   readonly dnsClients: { readonly proxy: VirtualPort | undefined }
 }
 
-/** Forwards a packet to or from the DNS proxy. Returns whether the packet was one. */
+/** Forwards a container's packet to the DNS proxy. Returns whether the packet was for it. */
 export function takesDns(sim: Simulation, finder: DnsProxyFinder, port: VirtualPort): boolean {
   const { proxy } = finder.dnsClients
-  if (port === proxy) {
-    leaveProxy(sim, finder, proxy)
-    return true
-  }
   const client = port.kind === 'bridge' && port.adminUp ? port.dnsClient : undefined
   if (client === undefined) return false
   const service = serviceOf(sim)
@@ -60,34 +60,43 @@ export function takesDns(sim: Simulation, finder: DnsProxyFinder, port: VirtualP
   return true
 }
 
-function leaveProxy(sim: Simulation, finder: DnsProxyFinder, proxy: VirtualPort): undefined {
+/** Forwards a response of the proxy. For a query to a container's own server, returns the port at which it starts. */
+export function leaveProxy(
+  sim: Simulation,
+  finder: DnsProxyFinder,
+  proxy: VirtualPort,
+): VirtualBridgePort | undefined {
   sim.tag(proxy.tag)
   const service = serviceOf(sim)
-  if (service === undefined) return sim.drop('dns-proxy-not-dns')
-  sim.seeTpSrc()
-  if (tpSrc(sim.work) !== dnsPort) return sim.drop('dns-proxy-not-dns')
-  const isIpv4 = typeof service === 'number'
+  if (!isUntaggedIp(sim) || !hasPorts(sim)) return sim.drop('dns-proxy-not-dns')
+  const isIpv4 = etherType(sim.work) === etherTypeIpv4
   const { tunnelKey } = readAlias(isIpv4 ? ipSrc(sim.work) : addressAt(sim.work, ipSrcWord)[3])
   if (!isFrom(sim, isIpv4 ? aliasOf(tunnelKey, 0) : alias6Of(tunnelKey)))
     return sim.drop('dns-proxy-unknown-alias')
   const port = portOfAliasKey(sim, finder, tunnelKey)
   const client = port?.kind === 'bridge' ? port.dnsClient : undefined
   const address = isIpv4 ? client?.address : client?.address6
-  if (port === undefined || client === undefined || address === undefined)
+  if (port?.kind !== 'bridge' || client === undefined || address === undefined)
     return sim.drop('dns-proxy-unknown-alias')
+  if (service === undefined)
+    return asQueryOf(sim, port, client) ? port : sim.drop('dns-proxy-not-dns')
+  sim.seeTpSrc()
+  if (tpSrc(sim.work) !== dnsPort) return sim.drop('dns-proxy-not-dns')
   rewrite(sim, service, address)
   return deliver(sim, port, client.mac)
 }
 
 /** Returns the proxy's address if the packet is unfragmented UDP or TCP to it. */
 function serviceOf(sim: Simulation): AnyAddress | undefined {
+  if (!isUntaggedIp(sim)) return undefined
+  const service = etherType(sim.work) === etherTypeIpv4 ? dnsProxyIp : dnsProxyIp6
+  return isAddressedTo(sim, service) && hasPorts(sim) ? service : undefined
+}
+
+function isUntaggedIp(sim: Simulation): boolean {
   sim.seeEthType()
   const type = vlanTci(sim.work) === 0 ? etherType(sim.work) : 0
-  if (type !== etherTypeIpv4 && type !== etherTypeIpv6) return undefined
-  const service = type === etherTypeIpv4 ? dnsProxyIp : dnsProxyIp6
-  if (!isAddressedTo(sim, service)) return undefined
-  const protocol = unfragmentedProtocol(sim)
-  return protocol === protoUdp || protocol === protoTcp ? service : undefined
+  return type === etherTypeIpv4 || type === etherTypeIpv6
 }
 
 function isFrom(sim: Simulation, address: AnyAddress | undefined): boolean {
@@ -98,8 +107,6 @@ function isFrom(sim: Simulation, address: AnyAddress | undefined): boolean {
 }
 
 function rewrite(sim: Simulation, src: AnyAddress, dst: AnyAddress): void {
-  if (typeof src === 'number') sim.rewriteIpSrc(src)
-  else sim.rewriteIpv6Src(src)
-  if (typeof dst === 'number') sim.rewriteIpDst(dst)
-  else sim.rewriteIpv6Dst(dst)
+  rewriteAddress(sim, 'src', src)
+  rewriteAddress(sim, 'dst', dst)
 }

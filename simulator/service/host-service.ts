@@ -5,14 +5,13 @@
  */
 import { macHigh, macLow } from '../../packet/address.ts'
 import { addressAt, equalWords6 } from '../../packet/address6.ts'
+import { protoTcp, protoUdp } from '../../packet/extract.ts'
 import { fragNone } from '../../packet/flow-key.ts'
 import { ipDst, ipDstWord, ipFrag, ipProto } from '../../packet/key-fields.ts'
 import type { Binding } from '../../topology/model.ts'
 import type { VirtualPort } from '../device/device.ts'
-import { exitPort } from '../port/port.ts'
 import { type AnyAddress, tunnelKeyTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
-import { dhcpServerMac } from './dhcp.ts'
 
 /** Looks up the workloads of this host. */
 export interface WorkloadFinder {
@@ -39,6 +38,12 @@ export function unfragmentedProtocol(sim: Simulation): number | undefined {
   return ipFrag(sim.work) === fragNone ? ipProto(sim.work) : undefined
 }
 
+/** Returns whether an IP packet is unfragmented UDP or TCP. */
+export function hasPorts(sim: Simulation): boolean {
+  const protocol = unfragmentedProtocol(sim)
+  return protocol === protoUdp || protocol === protoTcp
+}
+
 /** Returns the tunnel key from which the aliases of a local port are derived. */
 export function aliasKeyOf(
   sim: Simulation,
@@ -63,12 +68,14 @@ export function portOfAliasKey(
   return port?.adminUp === true ? port : undefined
 }
 
-/** Sends the packet through a port to the MAC address `dst`, past the port's chain. */
-export function deliver(sim: Simulation, port: VirtualPort, dst: number): undefined {
-  const src = dhcpServerMac
+/** Rewrites an address of either family. */
+export function rewriteAddress(sim: Simulation, side: 'src' | 'dst', address: AnyAddress): void {
+  if (typeof address === 'number') sim[side === 'src' ? 'rewriteIpSrc' : 'rewriteIpDst'](address)
+  else sim[side === 'src' ? 'rewriteIpv6Src' : 'rewriteIpv6Dst'](address)
+}
+
+/** Rewrites both MAC addresses. */
+export function rewriteMacs(sim: Simulation, src: number, dst: number): void {
   const words = Uint32Array.of(macHigh(dst), macLow(dst), macHigh(src), macLow(src))
-  sim.tag(port.tag)
   sim.rewriteEth({ kind: 'setEth', dst, src }, words)
-  exitPort(sim, port)
-  return undefined
 }

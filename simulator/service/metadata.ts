@@ -19,10 +19,10 @@ import { runChain } from '../chain/chain.ts'
 import type { VirtualPort } from '../device/device.ts'
 import { exitPort } from '../port/port.ts'
 import type { Simulation } from '../walk/simulation.ts'
+import { deliver } from './deliver.ts'
 import { dhcpServerMac } from './dhcp.ts'
 import {
   aliasKeyOf,
-  deliver,
   isAddressedTo,
   portOfAliasKey,
   unfragmentedProtocol,

@@ -41,6 +41,7 @@ async function start(t: ExecutionContext, list: string, observes = false) {
   const opened: string[] = []
   const judged: JudgedQuery[] = []
   const late: string[] = []
+  const connected = new Map<string, boolean>()
   const confirmation: { result: true | Promise<boolean> } = { result: true }
   const add = (_endpoint: string, _name: string, grants: readonly Grant[]) => {
     opened.push(...grants.filter(({ groups }) => groups.length > 0).map(({ address }) => address))
@@ -54,7 +55,8 @@ async function start(t: ExecutionContext, list: string, observes = false) {
     onBusy: () => {},
     judgeOfMember: () => undefined,
     upstreamOf: () => servers,
-    addresses: { add },
+    addresses: { add, isAllowed: (_: string, address: string) => opened.includes(address) },
+    isConnected: async (_: string, address: string) => connected.get(address),
     localityOf: (address: string) =>
       address === '44.9.9.9' ? ('host' as const) : ('remote' as const),
     report: (query: JudgedQuery) => void judged.push(query),
@@ -63,7 +65,7 @@ async function start(t: ExecutionContext, list: string, observes = false) {
   const resolver = new Resolver(world, 'e', { egress: parseList(list, 'egress'), observes }, 1500)
   const ask = async (name: string, type?: dns.RecordType) =>
     summarize((await resolver.respond(queryFor(name, type), 'udp')) ?? Buffer.alloc(0))
-  return { upstream, resolver, ask, opened, judged, late, confirmation, clock }
+  return { upstream, resolver, ask, opened, judged, late, confirmation, clock, connected }
 }
 
 test('a wildcard matches any depth, but neither its apex nor a longer label', async (t) => {

@@ -20,7 +20,9 @@ async function start(t: ExecutionContext) {
   const dependencies: ResolverDependencies = {
     judgeOfMember: () => undefined,
     upstreamOf: () => upstream,
+    isConnected: async () => false,
     addresses: {
+      isAllowed: () => false,
       add(_, name) {
         recorded.add(name)
         return true

@@ -11,6 +11,8 @@ export const dnsProxyIp = 0xa9fe_0035
 export const dnsProxyIp6: Words6 = [0xfd6d_6964, 0x006f_0000, 0, 0x53]
 /** The UDP and TCP port of DNS. */
 export const dnsPort = 53
+/** The source ports of the proxy's queries from a container's address. They are above Linux's ephemeral ports. */
+export const relayPorts = { first: 0xf000, last: 0xffff } as const
 /** The MAC address of the proxy's interface. */
 export const dnsProxyMac = 0x02a8_9cde_3929
 

@@ -195,3 +195,6 @@ export function isCanonicalEntry(text: string, direction: Direction): boolean {
     return false
   }
 }
+
+/** The address of Docker's embedded DNS server in each container. */
+export const dockerResolver = '127.0.0.11'

@@ -139,7 +139,9 @@ export function latestSettings(records: readonly ServiceRecord[]): ServiceSettin
 
 /** Returns whether the lists of a service may lack traffic that it needs. */
 export function hasGaps({ notes }: Pick<SuggestedService, 'notes'>): boolean {
-  return notes.some(({ code }) => ['full', 'shared-address', 'unobserved-network'].includes(code))
+  return notes.some(({ code }) =>
+    ['full', 'shared-address', 'other-dns-server', 'unobserved-network'].includes(code),
+  )
 }
 
 function noteIf(applies: boolean, code: string, message: string): readonly PolicyNote[] {

@@ -15,6 +15,7 @@ const mistakes = [
 const tls = { name: 'lists-tls', files: ['system/policy/tls'] }
 const labels = { files: ['system/policy/labels'] }
 const closed = { name: 'closed-interfaces', files: ['system/policy/closed'] }
+const paths = { files: ['system/policy/dns-paths'] }
 const names = { name: 'dns-names', files: ['system/policy/names'] }
 
 export const jobs: readonly Job[] = [
@@ -62,6 +63,8 @@ export const jobs: readonly Job[] = [
   },
   { ...closed, shards: ['optional'], ...against('docker', 'sid') },
   { ...names, shards: ['faults'] },
+  { ...paths, shards: ['faults'] },
+  { ...paths, shards: ['optional'], ...against('docker', 'sid') },
   { ...names, shards: ['optional'], ...against('docker', 'sid') },
   {
     name: 'lists-example',
@@ -77,13 +80,14 @@ export const jobs: readonly Job[] = [
   },
   {
     name: 'lists-ovs',
-    files: [...lists.files, ...dns.files],
+    files: [...lists.files, ...dns.files, ...paths.files],
     match: [
       'basics: only*',
       'UDP entries*',
       'a lookup opens*',
       'a large answer*',
       'a stream outlives*',
+      'a query to a container*',
     ],
     shards: ['optional'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },

@@ -4,6 +4,7 @@
  */
 import test, { type ExecutionContext } from 'ava'
 import { fixture } from '../../fixture.ts'
+import { proxyDns } from '../../lab/docker/policy.ts'
 import {
   engine,
   fetchFrom,
@@ -94,6 +95,15 @@ async function attempt(container: string): Promise<number> {
   return stdout.split('answered').length - 1
 }
 
+/** Starts a container whose lookups the DNS proxy sends. The agent looks its first name up by itself. */
+function startListed(on: string): Promise<unknown> {
+  const list = '--label=org.midonet.egress=listed.example:80 secret.example:80'
+  return engine.sleeper('listed', on, '--restart=always', ...proxyDns, '--dns=10.8.0.1', list)
+}
+
+const lookUpListed = (...limit: string[]) =>
+  engine.exec('listed', ...limit, 'nslookup', '-type=a', 'secret.example.')
+
 /** Returns the assertions of both recipes. */
 async function observe(t: ExecutionContext) {
   await setUp()
@@ -105,6 +115,7 @@ async function observe(t: ExecutionContext) {
       for (const address of internet)
         await eventually(t, () => engine.reaches('app', address, 1), true)
       t.regex((await engine.exec('app', 'nslookup', 'secret.example.')).stdout, /NXDOMAIN/, when)
+      t.regex((await lookUpListed()).stdout, /NXDOMAIN/, when)
       t.deepEqual([...clients], ['10.8.0.2'], when)
       await listening('app', 80)
       await eventually(t, () => fetchFrom('outside', hostAddress, 8080, 2), 'served')
@@ -112,7 +123,7 @@ async function observe(t: ExecutionContext) {
       t.deepEqual(await leaks(), [], when)
     },
     async isBlocked(when: string, container = 'app'): Promise<void> {
-      const answered = await attempt(container)
+      const [answered] = await Promise.all([attempt(container), lookUpListed('timeout', '2')])
       t.deepEqual({ answered, leaks: await leaks() }, { answered: 0, leaks: [] }, when)
     },
   }
@@ -152,6 +163,7 @@ test.serial('through a VPN container, nothing leaks while the VPN is down', asyn
   const observer = await observe(t)
   const { isBlocked, isTunneled } = observer
   await follow(page, 'Through a VPN container')
+  await startListed('private')
   await inVpn(masquerade)
   await isBlocked('the tunnel is not up yet')
   await inVpn(connect)
@@ -175,10 +187,11 @@ test.serial('through a VPN interface, nothing leaks while the VPN is down', asyn
   const up = () => shell(tunnel(server, 2)).then(() => follow(page, 'Add the routes'))
   await follow(page, 'Through a VPN interface of the host')
   await follow(page, 'Create the network')
+  await startListed('tunneled')
   await isBlocked('the tunnel is not up yet')
   await up()
   await isTunneled('the VPN is up')
-  t.deepEqual((await engine.status()).problems, [])
+  await eventually(t, async () => (await engine.status()).problems, [])
   await shell('ip link delete wg0')
   await disrupt(t, observer)
   await up()
