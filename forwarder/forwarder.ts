@@ -372,8 +372,10 @@ export class Forwarder {
   /** Adds or removes addresses that containers have resolved, and removes the flows that contradict the result. */
   setResolved(addresses: readonly ResolvedAddress[], isMember: boolean): void {
     if (this.#isSettled) this.traffic.prepareResolved(addresses)
-    const tags = this.topology.portPolicies.setResolved(addresses, isMember)
-    this.preparation.renewing(() => this.#follow(tags))
+    const change = this.topology.portPolicies.setResolved(addresses, isMember)
+    this.preparation.renewing(() =>
+      this.#follow([...change.tags, ...this.preparation.narrow(change)]),
+    )
     if (isMember) this.preparation.expect(addresses)
   }
 

@@ -1,9 +1,9 @@
 /** A replacement for `Map.groupBy`, which Node.js 20 lacks. */
-export function groupBy<T>(
+export function groupBy<T, Key = string>(
   items: readonly T[],
-  keyOf: (item: T) => string,
-): ReadonlyMap<string, readonly T[]> {
-  const groups = new Map<string, T[]>()
+  keyOf: (item: T) => Key,
+): ReadonlyMap<Key, readonly T[]> {
+  const groups = new Map<Key, T[]>()
   for (const item of items) {
     const key = keyOf(item)
     const group = groups.get(key)

@@ -223,15 +223,17 @@ function spellingsOf({ name, network, needsNetwork, replicas }: Neighbor): reado
   )
 }
 
-function isDnsServer({ ports }: PolicyEntry): boolean {
-  return ports?.first === dnsPort
+function isDnsServer({ protocol, ports }: PolicyEntry): boolean {
+  return protocol === 'udp' && ports?.first === dnsPort
 }
 
 /** A wildcard opens exactly the public addresses. */
 function isPublicServer(entry: PolicyEntry): boolean {
   const { peer } = entry
   return (
-    peer.kind === 'cidr' && !isDnsServer(entry) && mayOpen('*.', addressOf(peer.cidr), 'remote')
+    peer.kind === 'cidr' &&
+    entry.ports?.first !== dnsPort &&
+    mayOpen('*.', addressOf(peer.cidr), 'remote')
   )
 }
 

@@ -175,6 +175,18 @@ export class FlowInstaller implements FlowUse {
     return undefined
   }
 
+  /** Replaces a flow by one with another guard and the same dependencies, without a gap. Returns whether it has. */
+  replace(flow: Flow, match: FlowMatch & Pick<NewFlow, 'actions'>): boolean {
+    const { id, pin, source, otherSources, endsMs } = flow
+    if (this.table.get(id) !== flow) return true
+    const tags = this.table.tagsOf(id)
+    const sources = source === undefined ? [] : [source, ...otherSources]
+    const next = { ...match, tags, tagCount: tags.length, sources, endsMs }
+    const isInstalled = pin ? this.installPinned(next, pin) === undefined : this.install(next)
+    if (isInstalled && this.table.get(id) === flow) this.#remove(flow)
+    return Boolean(isInstalled)
+  }
+
   #makeRoomFor(mask: FlowKey): boolean {
     while (this.#masks?.hasRoomFor(mask, true) === false) if (!this.#freeMask()) return false
     return true

@@ -69,6 +69,7 @@ const firstCapacity = 4096
 const after = 1
 const next = 2
 const flowAt = 3
+const tagAt = 4
 const linkWords = 5
 
 const noSources: readonly never[] = []
@@ -186,6 +187,13 @@ export class FlowTable {
       this.remove(id)
       removed(id, isPinned)
     }
+  }
+
+  tagsOf(id: FlowId): readonly Tag[] {
+    const tags: Tag[] = []
+    for (let link = this.#flows[id]?.links ?? 0; link !== 0; link = this.#links[link + next] ?? 0)
+      tags.push(this.#links[link + tagAt] ?? 0)
+    return tags
   }
 
   /** Returns whether any flow has a tag. */

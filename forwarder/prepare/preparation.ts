@@ -3,13 +3,16 @@
 import { parseIp } from '../../packet/address.ts'
 import type { Problem } from '../../problems/index.ts'
 import type { Dependence } from '../../problems/shares.ts'
-import type { ResolvedAddress } from '../../simulator/compile/port-policy.ts'
+import type { ResolvedAddress, ResolvedChange } from '../../simulator/compile/port-policy.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { VirtualBridgePort } from '../../simulator/device/device.ts'
 import { readsServerName } from '../../simulator/device/rule.ts'
 import { hasNamesInDatapath } from '../../simulator/port/tracked.ts'
+import type { Tag } from '../../simulator/table/tag.ts'
+import { groupBy } from '../../topology/group-by.ts'
 import type { RemoteSenders } from '../offload/remote-senders.ts'
 import { MarkRenewal } from './marks.ts'
+import { narrowFlows } from './narrow.ts'
 import { OpenPeers } from './open-peers.ts'
 import { chainsOf, Preparer } from './preparer.ts'
 import { FlowRenewal, type RenewalDependencies } from './renewal.ts'
@@ -75,6 +78,16 @@ export class FlowPreparation {
   renewing(change: () => void): void {
     if (this.#flows === undefined) change()
     else this.#flows.during(change)
+  }
+
+  /** Takes new subnets of resolved addresses out of the prepared flows. Returns the tags for which that has failed. */
+  narrow({ tags, grown }: ResolvedChange): readonly Tag[] {
+    const kept = grown.filter(({ tag }) => !tags.includes(tag))
+    const byTag = groupBy(kept, ({ tag }) => tag)
+    this.#preparer?.noteNarrowed([...byTag.keys()])
+    return [...byTag].flatMap(([tag, subnets]) =>
+      narrowFlows(this.#dependencies, tag, subnets) ? [] : tag,
+    )
   }
 
   /** Prepares the checked connections to addresses that containers have resolved. */

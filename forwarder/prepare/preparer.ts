@@ -95,6 +95,8 @@ export class Preparer {
   readonly #checked = new WeakSet<Membership>()
   /** The ports and destinations that have a task because they are near a resolved address. */
   readonly #near = new Set<string>()
+  /** The tasks that look for such destinations. */
+  readonly #nearSurveys = new WeakSet<Task>()
   #lacksLimit = false
 
   constructor(dependencies: PreparerDependencies) {
@@ -149,6 +151,11 @@ export class Preparer {
   retry(): void {
     for (const [task, bounds] of this.#tasks.limited)
       if (sharedBounds.some((bound) => bounds.has(bound))) this.#tasks.repeat(task)
+  }
+
+  /** Follows new subnets of resolved addresses. The installed flows have been narrowed, so they need no search. */
+  noteNarrowed(tags: readonly Tag[]): void {
+    this.#tasks.invalidate(tags, (task) => this.#nearSurveys.has(task))
   }
 
   /** Gives the checked connections to a resolved address a task, so that not even the first one needs the agent. */
@@ -335,7 +342,9 @@ export class Preparer {
       add(ranks.external, port, (packets) => packets.addExternal(port))
       const run = () => atOnce(() => this.#surveyNear(port))
       const plan = { rank: ranks.resolved, account: this.#ofResolved, ports: [port.id], run }
-      member.tasks.add(this.#tasks.add(plan))
+      const survey = this.#tasks.add(plan)
+      member.tasks.add(survey)
+      this.#nearSurveys.add(survey)
     }
     for (const [otherPort, other] of isPaired ? members : []) {
       if (!other.isPaired || !(member.isLocal || other.isLocal)) continue

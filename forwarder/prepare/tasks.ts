@@ -104,10 +104,16 @@ export class Tasks {
     this.#turns[task.rank]?.add(task.account)
   }
 
-  invalidate(tags: readonly Tag[]): void {
+  /** With `isRepeated`, only the finished tasks that it selects run again. */
+  invalidate(tags: readonly Tag[], isRepeated?: (task: Task) => boolean): void {
     const changed = this.#running?.changed
     for (const tag of tags) {
-      this.#finished.invalidate(tag, this.#repeatId)
+      if (isRepeated === undefined) this.#finished.invalidate(tag, this.#repeatId)
+      else
+        for (const { id } of this.#finished.with(tag)) {
+          const task = this.#tasks[id]
+          if (task !== undefined && isRepeated(task)) this.repeat(task)
+        }
       if (changed !== undefined && changed.size < limits.changes) changed.add(tag)
     }
   }

@@ -7,7 +7,7 @@ import { isEnforced } from '../../topology/policy/list.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { VirtualBridge } from '../device/device.ts'
 import { TlsConnections } from '../state/tls-connections.ts'
-import { Memberships } from '../table/group-table.ts'
+import { type Growth, Memberships } from '../table/group-table.ts'
 import { learnedBlocksTag, linksTag, rejectionsTag, type Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
 
@@ -16,6 +16,12 @@ export interface ResolvedAddress {
   readonly port: string
   readonly group: string
   readonly address: string
+}
+
+/** The flows that a change of resolved addresses ends, and those that it only narrows. */
+export interface ResolvedChange {
+  readonly tags: readonly Tag[]
+  readonly grown: readonly Growth[]
 }
 
 /** Maintains `resolved`, `tls` and `awaitsNames` of each bridge port and `ingressLists` of each bridge. */
@@ -65,16 +71,17 @@ export class PortPolicies {
   }
 
   /** Adds or removes resolved addresses. It ignores ports without an egress list. */
-  setResolved(addresses: readonly ResolvedAddress[], isMember: boolean): readonly Tag[] {
+  setResolved(addresses: readonly ResolvedAddress[], isMember: boolean): ResolvedChange {
     const tags: Tag[] = []
+    const grown: Growth[] = []
     for (const { port, group, address: text } of addresses) {
       const address6 = parseIpv6(text)
       const address = address6 === undefined ? parseIp(text) : wordsOf6(address6)
       if (address === undefined) continue
-      if (isMember) this.#resolved.get(port)?.join(group, address, tags)
+      if (isMember) this.#resolved.get(port)?.join(group, address, tags, grown)
       else this.#resolved.get(port)?.leave(group, address, tags)
     }
-    return tags
+    return { tags, grown }
   }
 
   #tableOf(id: string, endpoint: Endpoint | undefined): Memberships | undefined {

@@ -48,10 +48,12 @@ export function asReplyTo(sim: Simulation, client: DnsClient, relay: DnsRelay): 
   if (!isIp(sim) || !isFromServer(sim, relay.servers) || !hasPorts(sim)) return false
   seeDstPortRange(sim, relayPorts.first, relayPorts.last)
   if (tpDst(sim.work) < relayPorts.first) return false
-  sim.seeTpSrc()
+  const isFromDns = tpSrc(sim.work) === dnsPort
+  if (isFromDns || sim.guard?.sourcePorts === undefined) sim.seeTpSrc()
+  else sim.guard.sourcePorts.excludePorts(dnsPort, dnsPort)
   const isIpv6 = etherType(sim.work) === etherTypeIpv6
   const own = isIpv6 ? client.address6 : client.address
-  if (tpSrc(sim.work) !== dnsPort || own === undefined || !isAddressedTo(sim, own)) return false
+  if (!isFromDns || own === undefined || !isAddressedTo(sim, own)) return false
   rewriteAddress(sim, 'dst', isIpv6 ? alias6Of(relay.tunnelKey) : aliasOf(relay.tunnelKey, 0))
   rewriteMacs(sim, client.mac, dnsProxyMac)
   return true

@@ -1,11 +1,18 @@
 /** The reverse index of address groups. */
-import type { Range } from '../../packet/guard.ts'
+import { type Range, rangeAt } from '../../packet/guard.ts'
 import { AddressTable } from './address-table.ts'
 import { coarsen, type Exclusions, rangeOfSubnet } from './guard.ts'
 import { type AnyAddress, blocksTagOf, memberBlocksTag, memberTag, type Tag } from './tag.ts'
 
-/** The number of ranges that stand for the members of one family in a guard. */
+/** The number of ranges that stand for the members of one family in a guard. New subnets may double it. */
 const rangesMax = 64
+
+/** A subnet that has got its first member. The guards of the flows with `tag` must exclude it. */
+export interface Growth {
+  readonly tag: Tag
+  readonly isIpv6: boolean
+  readonly range: Range
+}
 
 /** The groups of each address. */
 export class Memberships {
@@ -52,18 +59,18 @@ export class Memberships {
     return this.#byAddress6.find(a, b, c, d)
   }
 
-  /** Adds an address to a group and pushes its tag. */
-  join(group: string, address: AnyAddress, tags: Tag[]): void {
+  /** Adds an address to a group and pushes its tag. With `grown`, a new subnet is pushed there instead of its tag. */
+  join(group: string, address: AnyAddress, tags: Tag[], grown?: Growth[]): void {
     let membership = this.#get(address)
     if (membership === undefined) {
       membership = { tag: this.tagOf(address), groups: new Set() }
       if (typeof address === 'number') this.#byAddress.set(address | 0, membership)
       else this.#byAddress6.set(address, membership)
-      this.#count(undefined, address, 1, tags)
+      this.#count(undefined, address, 1, tags, grown)
     }
     if (membership.groups.has(group)) return
     membership.groups.add(group)
-    this.#count(group, address, 1, tags)
+    this.#count(group, address, 1, tags, grown)
     tags.push(membership.tag)
   }
 
@@ -79,11 +86,24 @@ export class Memberships {
     this.#count(undefined, address, -1, tags)
   }
 
-  #count(group: string | undefined, address: AnyAddress, change: 1 | -1, tags: Tag[]): void {
+  #count(
+    group: string | undefined,
+    address: AnyAddress,
+    change: 1 | -1,
+    tags: Tag[],
+    grown?: Growth[],
+  ): void {
     const [all, length] = typeof address === 'number' ? [this.#blocks, 24] : [this.#blocks6, 64]
     const blocks = all.get(group) ?? new Blocks(length)
-    if (!blocks.count(address, change)) return
-    tags.push(blocksTagOf(this.blocksTag, group))
+    const range = rangeOfSubnet(address, length)
+    if (!blocks.count(range, change)) return
+    const tag = blocksTagOf(this.blocksTag, group)
+    if (grown !== undefined && blocks.extend(range))
+      grown.push({ tag, isIpv6: length === 64, range })
+    else {
+      blocks.reset()
+      tags.push(tag)
+    }
     if (blocks.isEmpty) all.delete(group)
     else all.set(group, blocks)
   }
@@ -126,16 +146,26 @@ class Blocks {
     return this.#blocks.has(rangeOfSubnet(address, this.#length).first)
   }
 
-  /** Returns whether the set of subnets has changed. */
-  count(address: AnyAddress, change: 1 | -1): boolean {
-    const range = rangeOfSubnet(address, this.#length)
+  /** Returns whether the set of subnets has changed. The caller then calls `extend` or `reset`. */
+  count(range: Range, change: 1 | -1): boolean {
     const block = this.#blocks.get(range.first) ?? { range, members: 0 }
     const wasEmpty = block.members === 0
     block.members += change
     if (!wasEmpty && block.members > 0) return false
     if (wasEmpty) this.#blocks.set(range.first, block)
     else this.#blocks.delete(range.first)
-    this.#ranges = undefined
     return true
+  }
+
+  /** Adds a new subnet to `ranges`, and leaves the others as they are. Returns false if they would be too many. */
+  extend(range: Range): boolean {
+    if (this.#ranges === undefined) return this.#blocks.size <= rangesMax
+    if (rangeAt(range.first, this.#ranges) === undefined)
+      this.#ranges = coarsen([...this.#ranges, range], Number.POSITIVE_INFINITY)
+    return this.#ranges.length <= 2 * rangesMax
+  }
+
+  reset(): void {
+    this.#ranges = undefined
   }
 }

@@ -1,8 +1,9 @@
 /**
  * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|bgp-gateways|docker|conn|trace|hosts|commit|
- * plugin|swarm|masks|qos|vtep|console|openstack|growth|idle|policy|sandbox|encryption|footprint|writes|
- * workloads|vip-hosts|endurance|scale|huge]`, or several of them: a table, and build/bench.json. `huge` takes minutes and is
- * measured only when it is named. `inside`, `outside`, `flood` and `first` are the parts of `conn`.
+ * plugin|swarm|masks|qos|vtep|console|openstack|growth|idle|policy|lookups|sandbox|encryption|footprint|
+ * writes|workloads|vip-hosts|endurance|scale|huge]`, or several of them: a table, and build/bench.json. `huge` takes
+ * minutes and is measured only when it is named.
+ * `inside`, `outside`, `flood` and `first` are the parts of `conn`.
  */
 
 import { join } from 'node:path'
@@ -37,6 +38,7 @@ import {
   benchVipCost,
 } from './guest.ts'
 import { benchHosts } from './hosts.ts'
+import { benchLookups } from './lookups.ts'
 import { benchMasks } from './masks.ts'
 import { benchOpenStack } from './openstack.ts'
 import { benchPolicy } from './policy.ts'
@@ -111,6 +113,7 @@ const benches: readonly Bench[] = [
   ),
   { names: ['public-server'], needs: ['packages'], run: benchPublicServer },
   { names: ['policy'], needs: ['packages'], run: benchPolicy },
+  { names: ['lookups'], needs: ['packages'], run: benchLookups },
   { names: ['tls'], needs: ['packages', 'proxy-packages'], run: benchTls },
   { names: ['stored-lists'], needs: ['packages'], run: benchStoredLists },
   { names: ['sandbox'], needs: ['packages'], run: benchSandbox },

@@ -9,7 +9,7 @@ import { memoryWorld } from '../datapath/memory-world.ts'
 import { ip, tcp } from '../isolation/frames.ts'
 import { Site } from '../isolation/site.ts'
 import { hostile, routed, web } from '../isolation/suite.ts'
-import { frameOf } from '../isolation/talk.ts'
+import { far, frameOf, Talk } from '../isolation/talk.ts'
 import { serverAt, TlsLink } from '../isolation/tls-link.ts'
 import { frame } from '../packet/frame.ts'
 import { host, put, World, type WorldOptions } from './world.ts'
@@ -215,6 +215,35 @@ test.serial(
     t.deepEqual(problems(), [])
   },
 )
+
+test('a lookup narrows the prepared flows, and rarely needs a new search', async (t) => {
+  const datapath = new MemoryDatapath({ guard: true })
+  const site = await Site.open((plan) => {
+    plan.network(1)
+    plan.uplink()
+    plan.container(hostile, { policy: { egress: ['*.example:1-50000', '198.51.100.9:22'] } })
+  }, memoryWorld(datapath))
+  const [client, server] = [far('9.9.9.9'), far('198.51.100.9')]
+  const isSent = (dst: string) => {
+    const syn = ip(hostile.ip, dst, 6, tcp(40_000, 80, tcpSyn))
+    return site
+      .inject(hostile, frameOf(hostile, far(dst), syn))
+      .some(({ name }) => name === client.id)
+  }
+  const talk = new Talk(site, client, hostile, 8080)
+  t.true(talk.opens())
+  let searches = 0
+  for (let at = 1; at <= 200; at++) {
+    const subnet = 0x4000_0000 + ((at * 648_055) % 2 ** 21) * 256
+    const before = site.forwarder.status().flows
+    site.setResolved(hostile, '*.example', [formatIp(subnet + 1)])
+    // The flows that remain before any preparation are those that a killed agent would leave.
+    if (site.forwarder.status().flows < before) searches++
+    t.deepEqual([isSent(formatIp(subnet + 1)), isSent(formatIp(subnet + 2))], [true, false])
+    t.true(talk.continues() && new Talk(site, hostile, server, 22).opens())
+  }
+  t.true(searches > 0 && searches <= 6, `${searches} searches`)
+})
 
 const senders = {
   'without a policy': undefined,

@@ -7,6 +7,7 @@ import { setImmediate } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { formatIp } from '../../packet/address.ts'
 import { type AddressWorker, limits, ResolvedAddresses } from '../../policy/dns/addresses.ts'
+import { Aliases, limits as aliasLimits } from '../../policy/dns/aliases.ts'
 import { codesOf, scopeOf } from '../runtime/scope.ts'
 import { eventually } from '../wait.ts'
 
@@ -37,6 +38,26 @@ test('the next agent reads the addresses, also after an interrupted write', asyn
   t.deepEqual(second.members(), [{ port: 'a', group: 'g', address: '44.1.0.1' }])
   await second.add('a', 'three.test', grant(3))
   t.deepEqual(open().namesOf('a', '44.1.0.3'), ['three.test'])
+})
+
+test('a name that the agent has resolved by itself stays behind those of the container', async (t) => {
+  const addresses = start(t).open()
+  const prefetched = grant(1).map((given) => ({ ...given, isPrefetched: true }))
+  await addresses.add('a', 'asked.test', grant(1))
+  await addresses.add('a', 'listed.test', prefetched)
+  t.deepEqual(addresses.namesOf('a', '44.1.0.1'), ['asked.test', 'listed.test'])
+})
+
+test('a busy entry evicts only its own CNAME targets, and that is reported', (t) => {
+  const aliases = new Aliases(() => {})
+  aliases.put(['a', 'ended.example', 'busy.test', Date.now() - 1])
+  aliases.add('a', ['quiet.test'], [{ text: 'quiet.example', ttlS: 60 }])
+  const results = Array.from({ length: 2 * aliasLimits.targets }, (_, at) =>
+    aliases.add('a', ['busy.test'], [{ text: `n${at}.example`, ttlS: 3_600 }]),
+  )
+  t.is(results.indexOf(false), aliasLimits.targets - 1)
+  t.deepEqual(aliases.patternsOf('a', 'quiet.example'), ['quiet.test'])
+  t.true(aliases.lines().length <= aliasLimits.targets)
 })
 
 test('an expired address stays while its name resolves to it or no server answers', async (t) => {
