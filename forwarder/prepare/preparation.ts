@@ -84,7 +84,7 @@ export class FlowPreparation {
   narrow({ tags, grown }: ResolvedChange): readonly Tag[] {
     const kept = grown.filter(({ tag }) => !tags.includes(tag))
     const byTag = groupBy(kept, ({ tag }) => tag)
-    this.#preparer?.noteNarrowed([...byTag.keys()])
+    this.#preparer?.noteNarrowed(kept)
     return [...byTag].flatMap(([tag, subnets]) =>
       narrowFlows(this.#dependencies, tag, subnets) ? [] : tag,
     )

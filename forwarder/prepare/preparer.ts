@@ -21,13 +21,14 @@ import type {
 } from '../../simulator/device/device.ts'
 import { hasNamesInDatapath, summaryOf } from '../../simulator/port/tracked.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
-import type { Membership } from '../../simulator/table/group-table.ts'
+import type { Growth, Membership } from '../../simulator/table/group-table.ts'
 import { type AnyAddress, balancerTag, linksTag, type Tag } from '../../simulator/table/tag.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { FlowInstaller, NewFlow } from '../flow/installer.ts'
 import { resolvedDestination } from '../flow/resolved-use.ts'
 import { BalancedPackets } from './balanced-packets.ts'
 import { type Address, FirstPackets } from './first-packets.ts'
+import { without } from './narrow.ts'
 import type { OpenPeers } from './open-peers.ts'
 import { Account, ranks, type Task, Tasks } from './tasks.ts'
 
@@ -97,6 +98,8 @@ export class Preparer {
   readonly #near = new Set<string>()
   /** The tasks that look for such destinations. */
   readonly #nearSurveys = new WeakSet<Task>()
+  /** The subnets that lookups have added during the running task. A stream of them must not restart it forever. */
+  #grown: Growth[] = []
   #lacksLimit = false
 
   constructor(dependencies: PreparerDependencies) {
@@ -154,8 +157,11 @@ export class Preparer {
   }
 
   /** Follows new subnets of resolved addresses. The installed flows have been narrowed, so they need no search. */
-  noteNarrowed(tags: readonly Tag[]): void {
-    this.#tasks.invalidate(tags, (task) => this.#nearSurveys.has(task))
+  noteNarrowed(grown: readonly Growth[]): void {
+    if (this.#tasks.isRunning) this.#grown.push(...grown)
+    for (const tag of new Set(grown.map(({ tag }) => tag)))
+      for (const task of this.#tasks.with(tag))
+        if (this.#nearSurveys.has(task)) this.#tasks.repeat(task)
   }
 
   /** Gives the checked connections to a resolved address a task, so that not even the first one needs the agent. */
@@ -373,6 +379,7 @@ export class Preparer {
     const { topology, flows } = this.#dependencies
     const packets = new FirstPackets(topology, this.#sim)
     this.#lacksLimit = false
+    this.#grown = []
     collect(packets)
     yield* packets.run()
     const { predictions, bounds } = packets
@@ -381,8 +388,18 @@ export class Preparer {
     if (!isCurrent(all)) return []
     // The sender's connections would count against their receiver.
     if (this.#lacksLimit) bounds.add('senders')
-    for (const { key, mask, guard, actions, tags } of this.#lacksLimit ? [] : predictions) {
+    for (const prediction of this.#lacksLimit ? [] : predictions) {
+      const { actions, tags } = prediction
       if (actions === undefined) continue
+      const match = without(
+        prediction,
+        this.#grown.filter(({ tag }) => tags.includes(tag)),
+      )
+      if (match === undefined) {
+        this.#tasks.repeat(task)
+        continue
+      }
+      const { key, mask, guard } = match
       const bound = flows.installPinned(
         { key, mask, guard, actions, tags, tagCount: tags.length, sources: [], endsMs: undefined },
         task.account,

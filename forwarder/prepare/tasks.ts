@@ -71,6 +71,10 @@ export class Tasks {
     return this.#running !== undefined || this.#next() !== undefined
   }
 
+  get isRunning(): boolean {
+    return this.#running !== undefined
+  }
+
   /** The tasks that wait for room in the flow table. */
   get blocked(): readonly Task[] {
     return this.#turns.flatMap((accounts, rank) =>
@@ -104,18 +108,17 @@ export class Tasks {
     this.#turns[task.rank]?.add(task.account)
   }
 
-  /** With `isRepeated`, only the finished tasks that it selects run again. */
-  invalidate(tags: readonly Tag[], isRepeated?: (task: Task) => boolean): void {
+  invalidate(tags: readonly Tag[]): void {
     const changed = this.#running?.changed
     for (const tag of tags) {
-      if (isRepeated === undefined) this.#finished.invalidate(tag, this.#repeatId)
-      else
-        for (const { id } of this.#finished.with(tag)) {
-          const task = this.#tasks[id]
-          if (task !== undefined && isRepeated(task)) this.repeat(task)
-        }
+      this.#finished.invalidate(tag, this.#repeatId)
       if (changed !== undefined && changed.size < limits.changes) changed.add(tag)
     }
+  }
+
+  /** Returns the finished tasks that depend on a tag. */
+  with(tag: Tag): readonly Task[] {
+    return [...this.#finished.with(tag)].flatMap(({ id }) => this.#tasks[id] ?? [])
   }
 
   /** Runs a task up to its next pause. Returns false if there is none. */

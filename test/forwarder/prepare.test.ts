@@ -2,7 +2,7 @@
 import test from 'ava'
 import { limits } from '../../forwarder/prepare/preparer.ts'
 import { formatIp, formatMac } from '../../packet/address.ts'
-import { tcpSyn } from '../../packet/tcp.ts'
+import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { formatFlow } from '../../packet/text.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
@@ -233,7 +233,7 @@ test('a lookup narrows the prepared flows, and rarely needs a new search', async
   const talk = new Talk(site, client, hostile, 8080)
   t.true(talk.opens())
   let searches = 0
-  for (let at = 1; at <= 200; at++) {
+  for (let at = 1; at <= 140; at++) {
     const subnet = 0x4000_0000 + ((at * 648_055) % 2 ** 21) * 256
     const before = site.forwarder.status().flows
     site.setResolved(hostile, '*.example', [formatIp(subnet + 1)])
@@ -242,7 +242,34 @@ test('a lookup narrows the prepared flows, and rarely needs a new search', async
     t.deepEqual([isSent(formatIp(subnet + 1)), isSent(formatIp(subnet + 2))], [true, false])
     t.true(talk.continues() && new Talk(site, hostile, server, 22).opens())
   }
-  t.true(searches > 0 && searches <= 6, `${searches} searches`)
+  t.true(searches > 0 && searches <= 3, `${searches} searches`)
+})
+
+test('a search ends during a stream of lookups, and its flows leave their addresses out', async (t) => {
+  const site = await Site.open(
+    (plan) => {
+      plan.network(1)
+      plan.uplink()
+      plan.container(hostile, { policy: { egress: ['*.example:1-50000'] } })
+    },
+    memoryWorld(new MemoryDatapath({ guard: true })),
+  )
+  const resolved: string[] = []
+  do {
+    resolved.push(formatIp(0x4000_0001 + 512 * resolved.length))
+    site.setResolved(hostile, '*.example', resolved.slice(-1))
+    site.forwarder.preparation.step()
+  } while (site.forwarder.status().preparedFlows === 0 && resolved.length < 50)
+  t.true(resolved.length > 1 && resolved.length < 50, `${resolved.length} lookups`)
+  for (const [at, dst] of resolved.entries())
+    for (const flags of [tcpSyn, tcpAck]) {
+      const segment = ip(hostile.ip, dst, 6, tcp(40_000 + at, 80, flags))
+      t.like(
+        site.inject(hostile, frameOf(hostile, far(dst), segment)),
+        [{ name: far(dst).id }],
+        dst,
+      )
+    }
 })
 
 const senders = {
