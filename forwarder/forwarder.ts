@@ -13,7 +13,6 @@ import type { FlowKey } from '../packet/flow-key.ts'
 import { formatProblem } from '../problems/index.ts'
 import type { OwnServers } from '../simulator/compile/dns-client.ts'
 import type { ResolvedAddress } from '../simulator/compile/port-policy.ts'
-import type { RecordedTrace } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { natSharesTag, type Tag } from '../simulator/table/tag.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
@@ -47,7 +46,7 @@ import { PathProbes, promisesOf } from './path-probe.ts'
 import { FlowPreparation } from './prepare/preparation.ts'
 import { type SharedUpdate, Sharing } from './sharing.ts'
 import { NatBlocks } from './snat/blocks.ts'
-import type { ForwarderStatus, TraceRequestStatus } from './status.ts'
+import type { ForwarderStatus } from './status.ts'
 import { isStateKey, messageOf, StateLink } from './sync/link.ts'
 import { type Remembered, recallState, statePages } from './sync/memory.ts'
 import { StateSync } from './sync/sync.ts'
@@ -373,15 +372,15 @@ export class Forwarder {
   setResolved(addresses: readonly ResolvedAddress[], isMember: boolean): void {
     if (this.#isSettled) this.traffic.prepareResolved(addresses)
     const change = this.topology.portPolicies.setResolved(addresses, isMember)
-    this.preparation.renewing(() =>
-      this.#follow([...change.tags, ...this.preparation.narrow(change)]),
-    )
+    this.preparation.renewing(() => this.#follow(this.preparation.narrow(change)))
     if (isMember) this.preparation.expect(addresses)
   }
 
   /** Replaces the containers' own DNS servers. */
   setDnsServers(servers: OwnServers): void {
-    this.#follow(this.topology.dnsClients.setServers(servers, this.topology))
+    const { dnsClients } = this.topology
+    this.#follow(dnsClients.setServers(servers, this.topology))
+    if (dnsClients.proxy !== undefined) this.#points.update(dnsClients.proxy.id)
   }
 
   /** Processes up to `budget` upcalls without blocking, and returns their number. */
@@ -529,16 +528,6 @@ export class Forwarder {
     const host = otherHostOf(this.topology, from, trip)
     const paths = host === undefined ? [] : this.#probes.status()
     return { ...trip, path: paths.find((path) => path.host === host) }
-  }
-
-  /** Returns the trace requests that have not reached their limit. */
-  traceRequests(): readonly TraceRequestStatus[] {
-    return this.topology.traces.open.map(({ id, left }) => ({ id, left }))
-  }
-
-  /** Returns the traces that a trace request has recorded. */
-  recordedTraces(request: string): readonly RecordedTrace[] {
-    return this.topology.traces.recorded.of(request)
   }
 
   /** Probes the tunnels now. The status has the results. */

@@ -119,9 +119,10 @@ export function listNetworkOf(reader: Reader, endpoint: Endpoint): { readonly ne
 export function unopenedText({ entry, why, expired }: Unopened): string {
   if (expired !== undefined)
     return `the address of ${expired} expired; the container must look the name up again`
+  const server = entry === '' ? 'another DNS server' : `"${entry}"`
   if (why === 'other-server')
     return (
-      `not in its egress list, whose names do not cover the answers of ${entry ? `"${entry}"` : 'another DNS server'}; ` +
+      `not in its egress list, whose names do not cover the answers of ${server}; ` +
       `point the program at Docker's DNS server, ${dockerResolver}`
     )
   const reason = {

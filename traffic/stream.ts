@@ -18,6 +18,7 @@ import type { Scope } from '../runtime/scope.ts'
 import type { Source } from '../runtime/trigger.ts'
 import { dnsPort } from '../topology/policy/dns-proxy.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../topology/policy/list.ts'
+import { isOfServicePort } from '../topology/service-port.ts'
 import type { Cause, Connection, Gap, Hello, TrafficEvents } from './connection.ts'
 
 /** The part of a connection that its route decides. */
@@ -31,8 +32,8 @@ interface Path {
   readonly id: number
   readonly ends: Ends
   readonly isInspected: boolean
-  /** Every query reaches the DNS proxy, which has its own verdicts. */
-  readonly isToProxy: boolean
+  /** Set for a query to or from the DNS proxy, which has its own verdicts. */
+  readonly isOfProxy: boolean
   /** The route, until an event has had it. Its traces take about 5 kB. */
   route: ConnectionRoute | undefined
 }
@@ -116,11 +117,13 @@ export class TrafficStream extends Emitter<TrafficEvents> {
         route,
         ends: this.#endsOf(route),
         isInspected: route.isInspected === true,
-        isToProxy: route.sent.dstPort === dnsPort && proxyAddresses.includes(route.sent.dst),
+        isOfProxy:
+          isOfServicePort(route.from) ||
+          (route.sent.dstPort === dnsPort && proxyAddresses.includes(route.sent.dst)),
       })
     const path = this.#paths.get(id)
     if (path === undefined) return []
-    if (path.isToProxy) {
+    if (path.isOfProxy) {
       // No event takes this route, and nearly every container has one.
       path.route = undefined
       return []

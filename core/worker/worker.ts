@@ -173,8 +173,8 @@ function createMethods(
     traceRoundTrip: (port: string, packet: string, options?: RoundTripSettings) =>
       forwarder.traceRoundTrip(port, packet, options),
     recordedTraces: (id?: string): RecordedTraces => ({
-      requests: forwarder.traceRequests(),
-      stories: forwarder.recordedTraces(id ?? '').map(({ number, atMs, text }) => ({
+      requests: forwarder.topology.traces.open.map(({ id, left }) => ({ id, left })),
+      stories: forwarder.topology.traces.recorded.of(id ?? '').map(({ number, atMs, text }) => ({
         number,
         time: new Date(wallTimeOf(atMs)).toISOString(),
         text,

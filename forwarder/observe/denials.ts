@@ -47,6 +47,7 @@ import type { Simulation } from '../../simulator/walk/simulation.ts'
 import type { FlowInstaller } from '../flow/installer.ts'
 import { covers } from '../flow/masks.ts'
 import type { Flow } from '../flow/table.ts'
+import { relayedSourceOf } from './dns-query.ts'
 import type { Points, Role } from './points.ts'
 
 /** The limits of recording. */
@@ -333,12 +334,13 @@ export class Denials {
     const isIpv6 = etherType(key) === etherTypeIpv6
     const address = (at: 10 | 14) =>
       isIpv6 ? formatWords6(addressAt(key, at)) : formatIp(word(key, at))
+    const relayed = isAlone ? relayedSourceOf(this.#topology, key) : undefined
     const known: Known = {
       place,
       role: isAlone && etherType(key) !== etherTypeArp ? this.#points.roleOf(key) : 'request',
-      from: this.#topology.ingressOf(key)?.id ?? '',
+      from: relayed === undefined ? (this.#topology.ingressOf(key)?.id ?? '') : '',
       to: tunnelId(key) === 0 ? '' : this.#receiverOf(tunnelId(key)),
-      src: isAlone ? address(ipSrcWord) : '',
+      src: isAlone ? (relayed ?? address(ipSrcWord)) : '',
       dst: isAlone ? address(ipDstWord) : '',
       protocol: !isAlone ? 0 : etherType(key) === etherTypeArp ? etherTypeArp : ipProto(key),
       port: isAlone ? portOf(key) : 0,

@@ -1,8 +1,14 @@
-/** The verdict of a port's egress rules on a DNS query that the proxy would send on its behalf. */
+/** The DNS queries that the proxy sends for a container: the verdict of its egress rules, and their true source. */
+import { formatIp } from '../../packet/address.ts'
+import { addressAt, formatWords6 } from '../../packet/address6.ts'
+import { etherTypeIpv6 } from '../../packet/extract.ts'
+import type { FlowKey } from '../../packet/flow-key.ts'
+import { etherType, ipSrc, ipSrcWord, tpDst } from '../../packet/key-fields.ts'
 import { parseKey } from '../../packet/text.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { acceptsRequest } from '../../simulator/port/tracked.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
+import { readAlias } from '../../topology/metadata.ts'
 import { dnsPort } from '../../topology/policy/dns-proxy.ts'
 
 /** A query as the container would send it. Both addresses have the same IP version. */
@@ -30,4 +36,17 @@ export function acceptsQuery(
     : `eth_type(0x0800),ipv4(${fields},ttl=64)`
   const { key } = parseKey(`eth(src=${mac}),${ip},${transport}(src=${srcPort},dst=${dnsPort})`)
   return acceptsRequest(new Simulation(), port, key, false)
+}
+
+/** Returns the container's address if a packet is a query of the proxy to that container's own server. */
+export function relayedSourceOf(topology: VirtualTopology, key: FlowKey): string | undefined {
+  const { proxy } = topology.dnsClients
+  if (proxy === undefined || topology.ingressOf(key) !== proxy || tpDst(key) !== dnsPort)
+    return undefined
+  const isIpv6 = etherType(key) === etherTypeIpv6
+  const { tunnelKey } = readAlias(isIpv6 ? addressAt(key, ipSrcWord)[3] : ipSrc(key))
+  const port = topology.portOfKey(tunnelKey)
+  const { address, address6 } = (port?.kind === 'bridge' && port.dnsClient) || {}
+  if (isIpv6) return address6 && formatWords6(address6)
+  return address === undefined ? undefined : formatIp(address)
 }

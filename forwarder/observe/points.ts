@@ -105,8 +105,10 @@ export class Points {
     )
     // The last entries of a container are read after its interface has gone.
     if (port === undefined) this.#local.delete(id)
-    // A proxy of the agent only sends replies.
-    const own = isLocal && !isOfServicePort(id) ? this.#pointsOf(port, endpoint) : []
+    const { proxy, hasServers } = this.#topology.dnsClients
+    // A proxy of the agent only sends replies, unless it asks a container's own DNS server.
+    const isClient = !isOfServicePort(id) || (port === proxy && hasServers)
+    const own = isLocal && isClient ? this.#pointsOf(port, endpoint) : []
     this.#replace(id, [...unmerged, ...own])
   }
 

@@ -4,6 +4,8 @@ import type { FlowKey } from '../../packet/flow-key.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate } from '../../simulator/simulate.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
+import { valueAt } from '../../values/lookup.ts'
+import { relayedSourceOf } from './dns-query.ts'
 import { tupleOf } from './one-way.ts'
 import type { ConnectionRoute } from './report.ts'
 import { completeRoundTrip, type RoundTrip } from './round-trip.ts'
@@ -41,9 +43,13 @@ export function findRoute(dependencies: RouteDependencies, from: string, key: Fl
     const unreported = isObserved || isDropped ? request : undefined
     if (trip.receiver === undefined && trip.there.reasonCode !== 'echo-request')
       return { route: undefined, unreported }
+    // The query needs an entry at a server in a container, but none at its client, which thus appears without a port.
+    const isToContainer = valueAt(topology.ports, trip.receiver)?.kind === 'bridge'
+    const relayed = isToContainer ? relayedSourceOf(topology, key) : undefined
     const route: ConnectionRoute = {
-      from,
-      sent: tupleOf(key),
+      ...(relayed === undefined
+        ? { from, sent: tupleOf(key) }
+        : { from: '', sent: { ...tupleOf(key), src: relayed } }),
       trip: withTunnel(from, trip),
       ...(request.observedBy && { observedBy: request.observedBy.id }),
       ...(request.inspection?.sender === 'client' && { isInspected: true }),

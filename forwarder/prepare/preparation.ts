@@ -80,14 +80,13 @@ export class FlowPreparation {
     else this.#flows.during(change)
   }
 
-  /** Takes new subnets of resolved addresses out of the prepared flows. Returns the tags for which that has failed. */
+  /** Takes new subnets of resolved addresses out of the prepared flows. Returns the tags of the flows to remove. */
   narrow({ tags, grown }: ResolvedChange): readonly Tag[] {
     const kept = grown.filter(({ tag }) => !tags.includes(tag))
     const byTag = groupBy(kept, ({ tag }) => tag)
     this.#preparer?.noteNarrowed(kept)
-    return [...byTag].flatMap(([tag, subnets]) =>
-      narrowFlows(this.#dependencies, tag, subnets) ? [] : tag,
-    )
+    const failed = [...byTag].filter(([tag, all]) => !narrowFlows(this.#dependencies, tag, all))
+    return [...tags, ...failed.map(([tag]) => tag)]
   }
 
   /** Prepares the checked connections to addresses that containers have resolved. */

@@ -35,48 +35,23 @@ export function addressFileOf({ runDir }: Pick<Settings, 'runDir'>): string {
   return join(runDir, 'dns-addresses')
 }
 
+type DnsCore = Pick<
+  Core,
+  | 'settings'
+  | 'timers'
+  | 'hostId'
+  | 'store'
+  | 'links'
+  | 'names'
+  | 'forwarding'
+  | 'containers'
+  | 'engineDns'
+>
+
 /** Starts the proxy, and restores the addresses that the worker needs from its start. */
-export function startDnsProxy(
-  scope: Scope,
-  core: Pick<
-    Core,
-    | 'settings'
-    | 'timers'
-    | 'hostId'
-    | 'store'
-    | 'links'
-    | 'names'
-    | 'forwarding'
-    | 'containers'
-    | 'engineDns'
-  >,
-): DnsFeature {
-  const { settings, timers, hostId, store, links, names, forwarding, containers, engineDns } = core
-  const relay: RelayDependencies = {
-    store,
-    links,
-    served: (endpoint) => proxy.served(endpoint),
-    gatewaysOf: (endpoint) =>
-      containers.records.ofEndpoint(endpoint)?.networks.flatMap(({ gateways = [] }) => gateways) ??
-      [],
-  }
-  const servers = new UpstreamServers(scope, {
-    store,
-    hostId,
-    names,
-    engineDns,
-    setting: settings.dnsServers ?? [],
-    hostSettings: followResolvConf(resolvConf),
-    file: join(settings.runDir, 'dns-servers'),
-    socketsOf: (endpoint) => (server, transport) =>
-      openRelaySocket(relay, endpoint, server, transport),
-    onChange: (own) =>
-      void forwarding.call('setDnsServers', own).catch((error: unknown) => {
-        // The next worker receives them at its start.
-        if (!isWorkerDown(error))
-          scope.warn(`cannot set the containers' DNS servers: ${errorMessage(error)}`)
-      }),
-  })
+export function startDnsProxy(scope: Scope, core: DnsCore): DnsFeature {
+  const { settings, timers, hostId, store, links, names, forwarding, containers } = core
+  const servers = startServers(scope, core, (endpoint) => proxy.served(endpoint))
   const worker: AddressWorker = {
     open: (members) => forwarding.call('openResolved', members),
     close: (members) => forwarding.call('closeResolved', members),
@@ -125,4 +100,37 @@ export function startDnsProxy(
     settled: () => proxy.settled(),
     noteDenied: (endpoint) => proxy.noteDenied(endpoint),
   }
+}
+
+function startServers(
+  scope: Scope,
+  core: DnsCore,
+  served: RelayDependencies['served'],
+): UpstreamServers {
+  const { settings, hostId, store, links, names, forwarding, containers, engineDns } = core
+  const relay: RelayDependencies = {
+    store,
+    links,
+    served,
+    gatewaysOf: (endpoint) =>
+      containers.records.ofEndpoint(endpoint)?.networks.flatMap(({ gateways = [] }) => gateways) ??
+      [],
+  }
+  return new UpstreamServers(scope, {
+    store,
+    hostId,
+    names,
+    engineDns,
+    setting: settings.dnsServers ?? [],
+    hostSettings: followResolvConf(resolvConf),
+    file: join(settings.runDir, 'dns-servers'),
+    socketsOf: (endpoint) => (server, transport) =>
+      openRelaySocket(relay, endpoint, server, transport),
+    onChange: (own) =>
+      void forwarding.call('setDnsServers', own).catch((error: unknown) => {
+        // The next worker receives them at its start.
+        if (!isWorkerDown(error))
+          scope.warn(`cannot set the containers' DNS servers: ${errorMessage(error)}`)
+      }),
+  })
 }

@@ -19,6 +19,12 @@ const attempts = 64
 /** The size of an IPv6 header and a TCP header. */
 const headersSize = 60
 
+/** The container could not send the query, so the host must not send it either. */
+class NoRouteError extends Error {
+  override readonly name = 'NoRouteError'
+  readonly code = 'ENETUNREACH'
+}
+
 /** An endpoint that the proxy serves. */
 export interface Served {
   readonly namespace: Pick<ServiceNamespace, 'bind' | 'connect'>
@@ -57,7 +63,7 @@ export function openRelaySocket(
   const { namespace, aliases = [] } = (source && served(source.id)) ?? {}
   const address = aliases.find((alias) => isIpv6(alias) === isIpv6(server.address))
   if (network === undefined || namespace === undefined || address === undefined)
-    throw new Error(`the container has no route to ${server.address}`)
+    throw new NoRouteError(`the container has no route to ${server.address}`)
   for (let left = attempts; ; left--)
     try {
       const port = randomInt(relayPorts.first, relayPorts.last + 1)

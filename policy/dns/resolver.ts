@@ -194,7 +194,7 @@ export class Resolver {
     return build(query, answer, responseSize(query, transport, this.#udpSize))
   }
 
-  /** Returns whether a query is the reverse lookup of an allowed peer, or confirms one. Undefined if that is unknown. */
+  /** Returns whether a query is the reverse lookup of an allowed peer or confirms one, if that is known. */
   async #isOfPeer({ name, type }: DnsQuery): Promise<boolean | undefined> {
     const { addresses, aliases, isConnected } = this.#dependencies
     if (aliases.patternsOf(this.#endpoint, name).includes(ofPeer)) return true

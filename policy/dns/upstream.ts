@@ -137,7 +137,7 @@ export class Upstream {
 
   /**
    * Returns the final answer of the first server that has one, or undefined if none gives one in time. Without a
-   * `client`, nobody waits for it, so a failure does not count against the servers.
+   * `client`, no container waits for it, so a failure does not count against the servers.
    */
   ask(
     name: string,

@@ -7,8 +7,8 @@ import type { Binding, Endpoint, Network } from '../../topology/model.ts'
 import { dnsProxyPortId, isDnsClient } from '../../topology/policy/dns-proxy.ts'
 import { namespaceMark } from '../../topology/references.ts'
 import type { Change } from '../../topology/store/store.ts'
-import type { VirtualPort } from '../device/device.ts'
-import type { DnsClient, DnsRelay } from '../device/workload.ts'
+import type { VirtualBridgePort, VirtualPort } from '../device/device.ts'
+import type { DnsClient } from '../device/workload.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
 
@@ -30,6 +30,11 @@ export class DnsClients {
 
   constructor(host: string) {
     this.#host = host
+  }
+
+  /** Whether any container has its own servers. */
+  get hasServers(): boolean {
+    return this.#servers.size > 0
   }
 
   /** Applies a batch after the ports, and pushes the tags of the flows that depend on the result. */
@@ -68,7 +73,7 @@ export class DnsClients {
     port.dnsRelay = relay
   }
 
-  #compileRelay(id: string, tunnelKey: number | undefined): DnsRelay | undefined {
+  #compileRelay(id: string, tunnelKey: number | undefined): VirtualBridgePort['dnsRelay'] {
     const { proxy } = this
     const servers = (this.#servers.get(id) ?? []).flatMap((text): AnyAddress[] => {
       const address = parseIp(text) ?? parseIpv6(text)

@@ -88,7 +88,7 @@ export interface VirtualBridgePort extends PortState {
   tls: TlsConnections | undefined
   /** Defined for a local container whose queries go to the DNS proxy. */
   dnsClient: DnsClient | undefined
-  dnsRelay: DnsRelay | undefined
+  dnsRelay: (DnsRelay & { readonly proxy: VirtualPort }) | undefined
 }
 
 /** A port of any device. */

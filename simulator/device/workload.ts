@@ -2,7 +2,6 @@
 import type { Cidr } from '../../packet/address.ts'
 import type { Words6 } from '../../packet/address6.ts'
 import type { AnyAddress } from '../table/tag.ts'
-import type { VirtualPort } from './device.ts'
 
 /** An OpenStack VM. */
 export interface VirtualMachine {
@@ -41,7 +40,6 @@ export interface DnsClient {
 /** A container's own DNS servers, which the proxy asks through the container's port. */
 export interface DnsRelay {
   readonly servers: readonly AnyAddress[]
-  readonly proxy: VirtualPort
   /** The key of the container's port, from which its aliases are derived. */
   readonly tunnelKey: number
 }

@@ -1,7 +1,7 @@
 /**
  * The path between the DNS proxy and a container's own DNS servers. A query starts at the container's port, past its
- * rules, so it meets the routes, chains and NAT that the container's own query would meet. The source port tells the
- * reply from the container's traffic, so the path needs no state.
+ * rules, so it meets the routes, chains and NAT that the container's own query would meet. Its source port separates
+ * the reply from the container's traffic, so the path needs no state.
  *
  *   alias:r → server:53        becomes    container:r → server:53
  *   server:53 → container:r    becomes    server:53 → alias:r

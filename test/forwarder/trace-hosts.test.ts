@@ -17,7 +17,8 @@ for (const device of [
     const condition = { protocol: { is: 17 } }
     cluster.put(put('traceRequest', { id: 'one', device, condition, limit: 9, enabled: true }))
     t.deepEqual(vms.send(client, '10.1.0.5'), ['m'])
-    const traceCount = (host: string) => cluster.host(host).forwarder.recordedTraces('one').length
+    const traceCount = (host: string) =>
+      cluster.host(host).forwarder.topology.traces.recorded.of('one').length
     const isPassed = device.id !== 'm'
     t.deepEqual([traceCount('h3'), traceCount('h1')], [isPassed ? 1 : 0, 1])
   })

@@ -125,8 +125,8 @@ function fullMac(text: string): string {
 /** The commands that show traces and send DHCP messages. */
 export const serviceQueries: Readonly<Record<string, (world: World, words: Words) => string[]>> = {
   traces: (world, { plain: [id = ''] }) =>
-    world.forwarder
-      .recordedTraces(id)
+    world.forwarder.topology.traces.recorded
+      .of(id)
       .flatMap(({ number, text }) => [`trace ${number}`, ...text.split('\n')]),
 
   storm(world, { plain: [name = '', mac = '', count = ''] }) {

@@ -129,14 +129,17 @@ test.serial("these queries need no upcall, and are not the container's traffic",
   t.true(await app.reaches('44.1.0.1'))
   const upcalls = async () => Number(/upcalls:(\d+)/.exec(await engine.dpctl('show'))?.[1])
   const before = await upcalls()
-  for (let at = 0; at < 200; at++) await app.address()
-  t.is(own.seen.length, 201)
+  // The replies must not use up the record's quota of 512 ports.
+  for (let at = 0; at < 800; at++) await app.address()
+  t.is(own.seen.length, 801)
   // Each block of 256 source ports may have its own flow.
   t.true((await upcalls()) - before < 50)
   const list = () => output('policy', 'report', 'app', '--list')
   await eventually(t, list, (text) => text.includes('api.example.com:6379'))
-  t.notRegex(await list(), /:53/)
-  t.notRegex(await output('policy', 'suggest', 'net'), /:53\b/)
+  t.notRegex(await list(), /:53|Incomplete/)
+  const suggested = await output('policy', 'suggest', 'net')
+  t.regex(suggested, /No records were lost/)
+  t.notRegex(suggested, /:53\b/)
 })
 
 test.serial("a server's ingress list knows the container, on each of its networks", async (t) => {
@@ -147,6 +150,12 @@ test.serial("a server's ingress list knows the container, on each of its network
   t.deepEqual(near.clients(), [await engine.address('app', 'net')])
   const stranger = await container('stranger', 'net', '--dns', near.address, ...wildcard)
   t.is((await stranger.ask('api.example.com')).rcode, 'SERVFAIL')
+  const denial = /stranger +near +udp 53 .*not in the destination's ingress list$/m
+  await eventually(
+    t,
+    () => output('flows', '--denied'),
+    (text) => denial.test(text),
+  )
 
   await engine.mustDocker('rm', '-f', 'app')
   await network('second', '--subnet', '10.72.0.0/24')

@@ -118,12 +118,12 @@ const noSuchName = { ...answer(), rcode: 'NXDOMAIN' }
 
 test.serial('a lookup opens its addresses, for that container only', async (t) => {
   const [app, other] = [await container('app'), await container('other')]
-  t.true(await app.isDenied('44.1.0.1'))
+  t.true(await app.isDenied('44.1.0.3'))
   t.deepEqual(await app.ask('api.example.com'), answer('44.1.0.1'))
   t.true(await app.reaches('44.1.0.1'))
   t.deepEqual(await app.ask('WWW.example.org', { transport: 'tcp' }), answer('44.1.0.3'))
   t.true(await app.reaches('44.1.0.3'))
-  t.true(await other.isDenied('44.1.0.1'))
+  t.true(await other.isDenied('44.1.0.3'))
   t.deepEqual(await app.ask('secret.example.com'), noSuchName)
   t.false(upstream.names.includes('secret.example.com'))
   t.deepEqual(await app.ask('other'), answer(await engine.address('other', 'net')))
