@@ -37,9 +37,10 @@ export const idleMs = {
   tcpNew: 120_000,
   tcpHalfOpen: 60_000,
   tcp: 432_000_000,
-  /** An established connection in which one side has not acknowledged all data. */
+  /** An established or half-closed connection in which one side has not acknowledged all data. */
   tcpUnacknowledged: 300_000,
-  tcpHalfClosed: 120_000,
+  /** Longer than in netfilter, because Docker's bridge passes a late result between containers without any entry. */
+  tcpHalfClosed: 3_600_000,
   tcpClosed: 30_000,
   tcpReset: 10_000,
   udpNew: 30_000,
@@ -117,8 +118,8 @@ export function lifetimeOf(protocol: number, flags: number): number {
     case protoTcp:
       if ((flags & connectionFlags.reset) !== 0) return idleMs.tcpReset
       if ((flags & bothFins) === bothFins) return idleMs.tcpClosed
-      if ((flags & bothFins) !== 0) return idleMs.tcpHalfClosed
-      if (isEstablished(protocol, flags)) return idleMs.tcp
+      if (isEstablished(protocol, flags))
+        return (flags & bothFins) === 0 ? idleMs.tcp : idleMs.tcpHalfClosed
       return (flags & connectionFlags.replied) !== 0 ? idleMs.tcpHalfOpen : idleMs.tcpNew
     case protoUdp:
       return (flags & connectionFlags.assured) !== 0 ? idleMs.udp : idleMs.udpNew

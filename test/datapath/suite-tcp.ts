@@ -70,9 +70,15 @@ function testStates(test: TestFn, open: () => World, action: 'track' | 'ct'): vo
       t.is(after('back', peers.send('back', 'synAck')), '60 s')
       t.is(after('there', peers.forge('there', 'ack', 100_000)), '60 s')
       t.is(after('there', peers.send('there', 'ack')), '432000 s')
-      t.is(after('back', peers.send('back', 'fin', 1_000)), '120 s')
+      t.is(after('back', peers.send('back', 'fin', 1_000)), '3600 s')
       t.is(after('there', peers.send('there', 'fin')), '30 s')
     }
+  })
+
+  test.serial(`${action}: a FIN does not extend the life of a half-open connection`, (t) => {
+    const [tracker, peers] = [new Tracker(open(), action), new Peers(there)]
+    tracker.play(peers, [...handshake.slice(0, 2), ['back', 'fin']])
+    t.deepEqual(tracker.timeouts(), ['60 s'])
   })
 
   test.serial(`${action}: a segment outside the window does not end a connection`, (t) => {

@@ -17,6 +17,7 @@ import { fragmentFrame } from '../../packet/fragment.ts'
 import { tcpAck, tcpFin, tcpSyn } from '../../packet/tcp.ts'
 import { parseKey } from '../../packet/text.ts'
 import { keyOf, Net, some, type World } from '../datapath/net.ts'
+import { Peers } from '../datapath/segment.ts'
 import { CtNet } from '../datapath/suite-ct.ts'
 import {
   type Ends,
@@ -231,6 +232,12 @@ test.serial('connections have MidoNet’s timeouts and are picked up mid-stream'
   t.true(tracked.passes('back', tcp(turned(from(1)), tcpAck | tcpFin)))
   const { replied, finReply, lowBegan } = connectionFlags
   t.is(connections.find(tcp(from(1), tcpAck), tracked.zone)?.flags, lowBegan | replied | finReply)
+  const peers = new Peers(from(2))
+  lives('there', peers.send('there', 'syn'), idleMs.tcpNew)
+  t.true(tracked.passes('back', peers.send('back', 'synAck')))
+  t.true(tracked.passes('there', peers.send('there', 'ack')))
+  t.true(tracked.passes('there', peers.send('there', 'fin')))
+  lives('back', peers.send('back', 'ack'), 3_600_000)
 })
 
 test.serial('connections of all kinds survive removal and insertion', (t) => {

@@ -267,6 +267,23 @@ test('the port of a closed connection is reused only by a new connection', (t) =
   t.is(sendReply(world, livePort ?? 0, 0x12), 'if1')
 })
 
+test('a half-closed connection lasts an idle hour, unless it was never answered', (t) => {
+  const world = natWorld([host], { first: 2000, last: 2099 })
+  const [waiting = 0, expiring = 0, unanswered = 0] = [0, 1, 2].map((from) => {
+    const client = { from, port: 1000 }
+    const port = segment(world, client, tcp.syn) ?? 0
+    if (from < 2) sendReply(world, port, 0x12)
+    segment(world, client, tcp.fin)
+    return port
+  })
+  world.wait(150_000, 10_000)
+  t.is(sendReply(world, unanswered, tcp.ack), undefined)
+  world.wait(3_400_000, 10_000)
+  t.is(sendReply(world, waiting, tcp.ack), 'if0')
+  world.wait(100_000, 10_000)
+  t.is(sendReply(world, expiring, tcp.ack), undefined)
+})
+
 test('thousands of consecutive short connections each get a port', (t) => {
   const world = natWorld([host], { first: 2000, last: 2099 })
   for (let n = 0; n < 2000; n++) {

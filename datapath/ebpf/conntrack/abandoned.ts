@@ -2,7 +2,7 @@
  * The TCP connections whose peer has vanished. Linux sends neither a FIN nor a reset when its retransmissions time out,
  * so only the unacknowledged data shows it. The agent checks that for idle connections, which costs a packet nothing.
  */
-import { bothFins, connectionFlags, idleMs } from '../../../packet/connection-life.ts'
+import { connectionFlags, idleMs, lifetimeOf } from '../../../packet/connection-life.ts'
 import { protoTcp } from '../../../packet/extract.ts'
 import type { BpfMap } from '../bpf.ts'
 import { connection, connectionKey, numbers } from '../layout.ts'
@@ -15,16 +15,16 @@ export interface ConnectionEntry {
 }
 
 /** Returns whether an entry with this much time left has been idle for longer than unacknowledged data may be. */
-export function isLongIdle(leftMs: number): boolean {
-  return leftMs < idleMs.tcp - idleMs.tcpUnacknowledged && leftMs > idleMs.other
+export function isLongIdle(leftMs: number, flags: number): boolean {
+  return leftMs > idleMs.other && leftMs < lifetimeOf(protoTcp, flags) - idleMs.tcpUnacknowledged
 }
 
-/** Returns whether an open TCP connection has data that is not acknowledged. It may look up an entry of `map`. */
+/** Returns whether a TCP connection has data or a FIN that is not acknowledged. It may look up an entry of `map`. */
 export function isUnacknowledged(map: BpfMap, { key, values, at }: ConnectionEntry): boolean {
   const { synced, reset } = connectionFlags
   const kind = key[connectionKey.kind / 4] ?? 0
   const flags = values.getUint16(at + connection.flags, true)
-  if ((kind & 0xff) !== protoTcp || (flags & (synced | bothFins | reset)) !== synced) return false
+  if ((kind & 0xff) !== protoTcp || (flags & (synced | reset)) !== synced) return false
   const own = numbersAt(values, at + connection.numbers)
   let peer = numbersAt(values, at + connection.other)
   if ((kind & connectionKey.isDirected) !== 0) {

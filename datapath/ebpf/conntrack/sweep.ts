@@ -139,7 +139,8 @@ export class Sweep {
       const counted = values.view.getUint32(value + connection.owner, true) || zone
       const isGone = this.flushed.has(zone) || this.flushed.has(counted)
       const expiryMs = expiryOf(values.view, value)
-      if (isGone || expiryMs < nowMs || isLongIdle(expiryMs - nowMs)) {
+      const flags = values.view.getUint16(value + connection.flags, true)
+      if (isGone || expiryMs < nowMs || isLongIdle(expiryMs - nowMs, flags)) {
         const words = keys.words.subarray(key / 4, (key + connectionKey.size) / 4)
         const stored = { key: words, values: values.view, at: value }
         if (isGone || expiryMs < nowMs || isUnacknowledged(this.#connections, stored)) {
@@ -148,7 +149,6 @@ export class Sweep {
         }
       }
       if (expiryMs < this.#dueMs) this.#dueMs = expiryMs
-      const flags = values.view.getUint16(value + connection.flags, true)
       if (isDirected && (flags & connectionFlags.lowBegan) === 0) continue
       round.connections++
       const isOpen = isCounted(flags)

@@ -41,8 +41,8 @@ const states: Record<string, readonly [state: string, seconds?: number]> = {
   SYN_SENT: ['new'],
   SYN_RECV: ['half-open'],
   ESTABLISHED: ['established'],
-  FIN_WAIT: ['half-closed'],
-  CLOSE_WAIT: ['half-closed', 120],
+  FIN_WAIT: ['half-closed', 3_600],
+  CLOSE_WAIT: ['half-closed', 3_600],
   LAST_ACK: ['closed'],
   TIME_WAIT: ['closed', 30],
   CLOSE: ['reset'],
@@ -73,7 +73,8 @@ function throughOurs(tracked: TrackedNet, way: Way, packet: Uint8Array) {
     'half-open': flags & connectionFlags.replied,
     new: true,
   }).find(([, holds]) => holds) ?? ['']
-  return { passes, state: `${state} ${rounded(leftMs / 1000)}` }
+  const isHour = Math.abs(leftMs - 3_600_000) < 9_000
+  return { passes, state: `${state} ${isHour ? 3_600 : rounded(leftMs / 1000)}` }
 }
 
 let lastPort = 1024

@@ -42,18 +42,28 @@ const handshake = [
   ['there', 'ack'],
 ] as const
 
-for (const tracker of ['track', 'ct'] as const)
+function trackerOf(tracker: 'track' | 'ct') {
+  const net = tracker === 'track' ? new TrackedNet(worldOf()) : new CtNet(worldOf())
+  const send = (way: 'there' | 'back', packet: Uint8Array) => {
+    // A network card fills a short frame, which must not count as data.
+    const padded = Uint8Array.from(
+      { length: Math.max(60, packet.length) },
+      (_, at) => packet[at] ?? 0,
+    )
+    if (net instanceof TrackedNet) net.passes(way, padded)
+    else net.through(way === 'there' ? 'commit,nat(dst=10.0.0.2)' : 'nat', padded)
+  }
+  const countAfter = (seconds: number) => {
+    aheadMs = seconds * 1000
+    for (let step = 0; step < 100; step++) current.connections.sweep()
+    return [...current.connections.list()].filter(({ zone }) => zone === net.zone).length
+  }
+  return { send, countAfter }
+}
+
+for (const tracker of ['track', 'ct'] as const) {
   test.serial(`${tracker} forgets a connection with unacknowledged data after 300 s`, (t) => {
-    const net = tracker === 'track' ? new TrackedNet(worldOf()) : new CtNet(worldOf())
-    const send = (way: 'there' | 'back', packet: Uint8Array) => {
-      // A network card fills a short frame, which must not count as data.
-      const padded = Uint8Array.from(
-        { length: Math.max(60, packet.length) },
-        (_, at) => packet[at] ?? 0,
-      )
-      if (net instanceof TrackedNet) net.passes(way, padded)
-      else net.through(way === 'there' ? 'commit,nat(dst=10.0.0.2)' : 'nat', padded)
-    }
+    const { send, countAfter } = trackerOf(tracker)
     for (const [srcPort, sender] of [undefined, 'there', 'back'].entries()) {
       const peers = new Peers({ ...there, srcPort: 1 + srcPort })
       for (const [way, kind] of handshake) send(way, peers.send(way, kind))
@@ -63,14 +73,24 @@ for (const tracker of ['track', 'ct'] as const)
       send('there', late)
       if (sender === 'there' || sender === 'back') send(sender, peers.send(sender, 'ack', 10))
     }
-    const countAfter = (seconds: number) => {
-      aheadMs = seconds * 1000
-      for (let step = 0; step < 100; step++) current.connections.sweep()
-      return [...current.connections.list()].filter(({ zone }) => zone === net.zone).length
-    }
     // An idle table is swept every 30 seconds.
     t.deepEqual([290, 321, 400_000].map(countAfter), [3, 1, 1])
   })
+
+  test.serial(`${tracker} keeps a half-closed connection for an hour if its peer exists`, (t) => {
+    const { send, countAfter } = trackerOf(tracker)
+    let srcPort = 0
+    for (const closer of ['there', 'back'] as const)
+      for (const isAcknowledged of [true, false]) {
+        const peers = new Peers({ ...there, srcPort: ++srcPort })
+        for (const [way, kind] of handshake) send(way, peers.send(way, kind))
+        send(closer, peers.send(closer, 'fin', 10))
+        const other = closer === 'there' ? 'back' : 'there'
+        if (isAcknowledged) send(other, peers.send(other, 'ack'))
+      }
+    t.deepEqual([290, 321, 3_590, 3_621].map(countAfter), [4, 2, 2, 0])
+  })
+}
 
 test.serial('a full limit does not outlive the agent', (t) => {
   const net = new TrackedNet(worldOf())
