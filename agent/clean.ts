@@ -15,6 +15,7 @@ import { verifiedFileOf } from '../core/worker/verified-file.ts'
 import { restoreAll } from '../datapath/linux/interface-restore.ts'
 import { openLinks } from '../datapath/linux/rtnetlink.ts'
 import { readDaemonDns } from '../driver/engine/daemon-dns.ts'
+import { relayFolderOf, stopRelays } from '../driver/port-proxy/handover.ts'
 import { removeAll } from '../gateway/gateway.ts'
 import { isContainerLink } from '../gateway/host/interface.ts'
 import { addressFileOf } from '../policy/dns/feature.ts'
@@ -53,6 +54,7 @@ export async function clean(): Promise<void> {
       `an agent with another run directory is using this network namespace; find it with: ss -xlp | grep ${markName}`,
     )
   await stopEtcd(settings)
+  await stopRelays(relayFolderOf(settings.runDir))
   // The speakers go first, because their last messages to the peers need the datapath.
   await removeSpeakers({
     links: openLinks(),

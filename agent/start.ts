@@ -162,7 +162,7 @@ async function startSecondPhase(
     access,
     settled,
     memoryBytes: usableMemory(),
-    resolvePublishedPort: async (address, port) => gateway.proxyTarget(address, port),
+    resolvePublishedPort: (address, port) => gateway.proxyTarget(address, port),
   })
   const { context, cni: _, ...driverParts } = driver
   const { names, containers } = driver

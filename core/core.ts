@@ -7,6 +7,7 @@ import type { Containers } from '../driver/container/containers.ts'
 import type { EngineDns } from '../driver/dns/engine-dns.ts'
 import type { DockerMirror } from '../driver/engine/mirror.ts'
 import type { TimedCall } from '../driver/plugin/server.ts'
+import type { ProxiedClient } from '../driver/port-proxy/proxy.ts'
 import type { Reconciler } from '../driver/reconcile/reconciler.ts'
 import type { Sandboxes } from '../driver/sandboxes.ts'
 import type { Gateway } from '../gateway/gateway.ts'
@@ -39,6 +40,7 @@ export interface Core {
   /** The names of all hosts' networks and containers. The table shows later changes. */
   readonly names: Names
   readonly driverCalls: Source<TimedCall>
+  readonly proxiedClients: Source<ProxiedClient>
   readonly reconciler: Pick<Reconciler, 'passes'>
   readonly gateway: Gateway
   /** The worker starts after all features, so that they can first restore the state on which its flows depend. */

@@ -6,6 +6,7 @@ import type { Links, MonitoredLinks, OpenContainer } from '../datapath/link.ts'
 import { type Names, replaceIds } from '../names/names.ts'
 import { KeyedMutex } from '../runtime/mutex.ts'
 import type { Scope } from '../runtime/scope.ts'
+import type { Source } from '../runtime/trigger.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { DeadHosts } from '../topology/liveness.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
@@ -29,7 +30,9 @@ import { PendingDeletions } from './pending-deletion.ts'
 import type { CallContext } from './plugin/call.ts'
 import { followExposedPorts } from './plugin/port-info.ts'
 import { followPorts } from './plugin/ports.ts'
-import type { PortResolver } from './port-proxy.ts'
+import { portCapacityOf, readResources } from './port-proxy/capacity.ts'
+import { readRelayProgram, relayFolderOf } from './port-proxy/handover.ts'
+import { PortProxy, type PortResolver, type ProxiedClient } from './port-proxy/proxy.ts'
 import { endFinder } from './reconcile/cni.ts'
 import { followDeferredIpv6 } from './reconcile/deferred-ipv6.ts'
 import type { ReadSandbox } from './reconcile/finding.ts'
@@ -62,6 +65,7 @@ export interface DriverDependencies {
     readonly pluginSocket: string
     readonly managedSocket?: string | undefined
     readonly stateDir: string
+    readonly runDir: string
     readonly dockerSocket: string
     readonly defaultEgress?: readonly string[] | undefined
   }
@@ -91,6 +95,7 @@ export interface Driver {
   readonly names: Names
   readonly reconciler: Reconciler
   readonly engineDns: EngineDns
+  readonly proxiedClients: Source<ProxiedClient>
   /** Handles a CNI call. */
   cni(body: unknown): Promise<unknown>
 }
@@ -105,7 +110,8 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   const passMs = timers?.reconcile
   const docker = new DockerMirror(scope, { client, store, host, driver, isManaged, passMs })
   const { names } = docker
-  const state = createState(scope, dependencies, names)
+  const { ports, proxiedClients } = startPorts(scope, dependencies, names)
+  const state = createState(scope, dependencies, names, ports)
   const engine = new KnownEngine(scope, join(settings.stateDir, 'docker-engine'))
   const { stateDir, dockerSocket } = settings
   const files = access.hostsFiles
@@ -144,7 +150,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   followSharedLists(scope, state)
   followStoredLists(scope, state, names)
   followSubnets(scope, state, passMs)
-  followPorts(scope, state, names)
+  followPorts(scope, state)
   followDeferredIpv6(scope, state, docker)
   followReleases(scope, state)
   followExposedPorts(scope, state)
@@ -161,7 +167,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     checkTask: (task: Examined) => checkTask({ store, client }, task),
   }
   const cni = (body: unknown) => handleCni({ context, openContainer, names, dns }, body)
-  return { context, docker, containers, names, reconciler, engineDns, cni }
+  return { context, docker, containers, names, reconciler, engineDns, proxiedClients, cni }
 }
 
 /** How long the first start of a host waits for a store that is busy, for example with the starts of other hosts. */
@@ -180,19 +186,40 @@ async function ensureHost(store: Store, id: string): Promise<void> {
   )
 }
 
-function createState(scope: Scope, dependencies: DriverDependencies, names: Names): DriverState {
-  const { store, hostId: host, links, settled, timers, resolvePublishedPort } = dependencies
+function startPorts(scope: Scope, dependencies: DriverDependencies, names: Names) {
+  const { store, hostId: host, settings, resolvePublishedPort = () => undefined } = dependencies
+  const capacity = portCapacityOf(readResources(dependencies.memoryBytes))
+  const proxy = new PortProxy(scope, {
+    store,
+    host,
+    names,
+    capacity,
+    resolve: resolvePublishedPort,
+    folder: relayFolderOf(settings.runDir),
+    // Docker ends all processes of a managed plugin together.
+    program: settings.managedSocket === undefined ? readRelayProgram() : undefined,
+  })
+  const ports = new HostPorts(capacity.reservations, (client) => proxy.accept(client))
+  return { ports, proxiedClients: proxy.clients }
+}
+
+function createState(
+  scope: Scope,
+  { store, hostId: host, links, settled, timers, settings }: DriverDependencies,
+  names: Names,
+  ports: HostPorts,
+): DriverState {
   return {
     store,
     host,
-    defaultEgress: dependencies.settings.defaultEgress,
+    defaultEgress: settings.defaultEgress,
     links,
     settled,
     recent: new RecentCalls(() => scope.clock.now(), timers?.grace),
     released: new RecentCalls(() => scope.clock.now(), quarantineMs),
     pending: new PendingDeletions(),
     locks: new KeyedMutex(),
-    ports: new HostPorts(dependencies.memoryBytes, resolvePublishedPort),
+    ports,
     exposedPorts: new Map(),
     report: (what) => scope.health.recordRepair(replaceIds(what, names)),
     warn: (what) => scope.warn(replaceIds(what, names)),

@@ -5,15 +5,14 @@
  * built-in drivers or another program could bind the port and would then receive no traffic.
  *
  * The kernel cannot redirect connections to [::1], or IPv6 connections to a container without IPv6, so these sockets
- * accept and proxy them.
+ * accept them for the proxy (port-proxy/).
  */
 
 import { createSocket } from 'node:dgram'
 import { createServer, type Socket } from 'node:net'
 import type { PortMapping } from '../topology/model.ts'
 import { everyAddress, everyIpv6, scopeOf } from '../topology/published.ts'
-import { portCapacityOf, readResources } from './port-capacity.ts'
-import { PortProxy, type PortResolver, socketOptions } from './port-proxy.ts'
+import { socketOptions } from './port-proxy/relay.ts'
 
 /** A socket address. `address` may be the wildcard address of its family. */
 interface SocketAddress {
@@ -28,24 +27,19 @@ interface Reservation {
 
 /** The set of reserved host ports. */
 export class HostPorts {
-  readonly #proxy: PortProxy
+  readonly #accept: (client: Socket) => void
   readonly #held = new Map<string, Reservation>()
   readonly #deferred = new Map<string, readonly PortMapping[]>()
   readonly #max: number
 
-  constructor(memoryBytes: number, resolvePort: PortResolver = async () => undefined) {
-    const capacity = portCapacityOf(readResources(memoryBytes))
-    this.#max = capacity.reservations
-    this.#proxy = new PortProxy(capacity, resolvePort)
+  /** Holds up to `max` sockets. `accept` receives their clients, paused. */
+  constructor(max: number, accept: (client: Socket) => void) {
+    this.#max = max
+    this.#accept = accept
   }
 
   get size(): number {
     return this.#held.size
-  }
-
-  /** The host ports whose proxy has recently had no room for a connection. */
-  get crowded(): readonly number[] {
-    return this.#proxy.crowded
   }
 
   /** By endpoint, the mappings that get the IPv6 wildcard once their container runs (reconcile/deferred-ipv6.ts). */
@@ -65,7 +59,7 @@ export class HostPorts {
     for (const socketAddress of socketAddressesOf(mapping)) {
       const key = keyOf(socketAddress)
       if (this.#held.has(key)) continue
-      const held = await bindSocket(socketAddress, (client) => this.#proxy.accept(client))
+      const held = await bindSocket(socketAddress, this.#accept)
       if (typeof held === 'string') {
         // A host without IPv6 has no IPv6 ports to reserve.
         if (socketAddress.address === everyIpv6 && held !== reasons.EADDRINUSE) continue

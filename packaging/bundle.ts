@@ -14,6 +14,7 @@ import { about, bundled, project } from './project.ts'
 const entries = {
   main: 'main.ts',
   worker: 'core/worker/worker.ts',
+  'relay-process': 'driver/port-proxy/relay-process.ts',
   cli: 'cli.ts',
   command: 'cli/command.ts',
   cni: 'cli/cni.ts',

@@ -18,9 +18,10 @@ import { escapeControls } from '../text/escape.ts'
 import { formatPortList } from '../text/port-list.ts'
 import { isHoldChain, isHoldEgressChain, parseMemberChain } from '../topology/generated.ts'
 import type { Condition, Endpoint, Rule } from '../topology/model.ts'
-import type { Direction } from '../topology/policy/entry.ts'
+import { type Direction, formatEntry } from '../topology/policy/entry.ts'
 import { groupsRestrictEgress } from '../topology/policy/groups.ts'
 import { isLocalContainerAddress } from '../topology/policy/local-containers.ts'
+import { entryForProxy, type ProxyVerdict } from '../topology/port-proxy.ts'
 import type { Reader } from '../topology/store/store.ts'
 
 /** The commonly used fields of a rule's condition. Address groups are given by name. */
@@ -50,7 +51,7 @@ export type DenyReason =
       readonly network?: string
       /** Present if the list at the other end has no matching entry either. It may be in observe mode. */
       readonly isByBothLists?: true
-      /** The entry that the ingress list lacks, if NAT has hidden the client so that its name would not match. */
+      /** The entry that the ingress list lacks, if NAT or the proxy hides the name of the client. */
       readonly ingressEntry?: string
     }
   /** The address and port are those of an entry that checks the name. `name` is empty if none was sent. */
@@ -74,6 +75,8 @@ export type DenyReason =
       readonly dst: string
     }
   | { readonly code: 'no-healthy-member'; readonly pool: Ref }
+  /** The proxy for IPv6 clients serves no container that a security group or a chain filters. */
+  | { readonly code: 'not-proxied' }
   | { readonly code: 'container-starting' | 'security-group-source' | 'security-group-missing' }
   | {
       readonly code: 'address-resolution'
@@ -163,6 +166,13 @@ export function withIngressEntry(
   return { ...cause, ingressEntry: `local-containers:${dstPort}${suffix}` }
 }
 
+/** Returns why the proxy for IPv6 clients denies the clients of a container's port, also in observe mode. */
+export function findProxyReason(verdict: ProxyVerdict, port: number): DenyReason | undefined {
+  if (verdict === 'allowed') return undefined
+  if (verdict === 'filtered') return { code: 'not-proxied' }
+  return { code: 'policy', direction: 'ingress', ingressEntry: formatEntry(entryForProxy(port)) }
+}
+
 /** Returns the endpoint whose security groups a generated chain implements, if there is one. */
 export function memberOfChain(reader: Reader, chain: string): Endpoint | undefined {
   return reader.get('endpoint', parseMemberChain(chain)?.endpoint)
@@ -237,9 +247,9 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
       return `security group ${cause.groups.join(' and ')} ${verb} ${allowedText(cause.allowed)}`
     }
     case 'policy':
-      return cause.ingressEntry === undefined
-        ? listsText(cause, named)
-        : `${listsText(cause, named)}; through a published port, the client is ${cause.ingressEntry}`
+      return `${listsText(cause, named)}${ingressEntryText(cause.ingressEntry)}`
+    case 'not-proxied':
+      return 'the proxy for IPv6 clients would bypass a security group or chain; create the network with --ipv6'
     case 'server-name':
       return cause.name === ''
         ? 'its egress entry checks the TLS server name, but the connection has none'
@@ -288,6 +298,13 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
     case 'other':
       return reasonText(cause.reason)
   }
+}
+
+function ingressEntryText(entry: string | undefined): string {
+  if (entry === undefined) return ''
+  return entry.startsWith('any:')
+    ? `; the proxy for IPv6 clients needs the entry ${entry}`
+    : `; through a published port, the client is ${entry}`
 }
 
 function listsText(

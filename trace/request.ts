@@ -12,9 +12,11 @@ import type { Lookups } from '../policy/dns/lookups.ts'
 import { addressOf, canonicalAddress, isIpv6, isWithin, parseAddress } from '../topology/cidr.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import type { Endpoint, Host } from '../topology/model.ts'
+import { isServed, judgeProxied } from '../topology/port-proxy.ts'
 import { everyAddress, loopback6, scopeOf } from '../topology/published.ts'
 import { siblingsOf } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
+import { findProxyReason } from './deny-reason.ts'
 import type { TraceDependencies } from './dependencies.ts'
 import { denyLookup, dnsNameOf } from './dns-name.ts'
 import {
@@ -419,18 +421,26 @@ function startAtHost(
   return { packet: sent, start: { ...here, ingress: back.link.name, packet: sent }, before }
 }
 
-/** Returns the start of the connection that the agent's proxy opens for a client, if it serves that client. */
+/** Returns the start of the connection that the agent's proxy opens for a client, or the proxy's denial. */
 function startAtProxy(
   dependencies: TraceDependencies,
   source: Party,
   end: TraceEnd,
   sent: HostPacket,
-) {
+): Start | undefined {
+  const { reader } = dependencies
   const { route, state } = dependencies.host()
   const isFromHost = source.kind === 'host'
   if (sent.protocol !== 'tcp' || (isLoopback(sent.dst) && !isFromHost)) return undefined
-  const target = proxyTarget(dependencies.reader, state, sent.dst, sent.dstPort)
-  if (target === undefined || route({ dst: sent.dst }).kind !== 'local') return undefined
+  const target = proxyTarget(reader, state, sent.dst, sent.dstPort)
+  const server = reader.get('endpoint', target?.endpoint)
+  if (target === undefined || server === undefined) return undefined
+  if (route({ dst: sent.dst }).kind !== 'local') return undefined
+  const { containerPort } = target
+  const verdict = isLoopback(sent.dst) ? 'allowed' : judgeProxied(reader, server, containerPort)
+  const cause = isServed(verdict) ? undefined : findProxyReason(verdict, containerPort)
+  if (cause !== undefined)
+    return { packet: sent, start: undefined, before: denied(emptyPath, cause) }
   const packet = { ...sent, src: everyAddress, dst: target.host, dstPort: target.port }
   const start = startAtHost(dependencies, { ...source, kind: 'host' }, end, packet)
   if (isFromHost) return start

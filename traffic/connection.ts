@@ -1,6 +1,7 @@
 /** The events of the stream of traffic. The history, the observations and the reports are views of them. */
 import type { ConnectionRoute, Forwarded, Loss } from '../forwarder/observe/report.ts'
 import type { Reason } from '../simulator/explain/reason.ts'
+import type { ProxyVerdict } from '../topology/port-proxy.ts'
 
 /** One end of a connection. Unknown fields are empty, and so are both addresses of an aggregated record. */
 export interface End {
@@ -53,6 +54,8 @@ export interface Connection {
   readonly unattributed?: { readonly earlierHello: Hello | undefined }
   readonly verdict: 'allowed' | 'observed' | 'denied'
   readonly cause?: Cause | undefined
+  /** Present for a client of the port proxy, which has no `cause` and no `path`. */
+  readonly proxyVerdict?: ProxyVerdict
   /**
    * The path of forwarded packets, with the entries that have allowed them. A route is large, so only the first event
    * of an id has it, and the first one after a change.

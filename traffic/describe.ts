@@ -26,6 +26,7 @@ import {
   type DenyReason,
   findDenyReason,
   findGroupReason,
+  findProxyReason,
   protocolName,
 } from '../trace/deny-reason.ts'
 import type { TraceDependencies } from '../trace/dependencies.ts'
@@ -72,6 +73,13 @@ export async function describeVerdict(
     src: client.address,
     ...service,
   }
+  const byProxy = findProxyReason(connection.proxyVerdict ?? 'allowed', port)
+  if (byProxy !== undefined)
+    return {
+      ...ends,
+      verdict: verdict === 'observed' ? 'observed' : 'refused',
+      ...causeOf({ code: 'request-denied', cause: byProxy }, names),
+    }
   if (connection.cause === undefined) return { ...ends, verdict: 'passed', cause: '' }
   const { reason, by, isReply } = connection.cause
   const code = isReply === true ? 'reply-denied' : 'request-denied'

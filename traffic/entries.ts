@@ -44,7 +44,7 @@ export interface NamedConnection extends Pick<PolicyEntry, 'protocol' | 'ports'>
   readonly direction: Direction
   /** Empty if only a name is known. */
   readonly address: string
-  readonly keyword?: 'host' | 'internet' | undefined
+  readonly keyword?: 'any' | 'host' | 'internet' | undefined
   readonly neighbor?: Neighbor | undefined
   /** The names that the client has resolved to the address. */
   readonly dnsNames?: readonly string[] | undefined
@@ -150,7 +150,11 @@ export function listFor(direction: Direction, usage: Usage): AllowingList {
     direction === 'ingress'
       ? noteOn('client-address', 'To allow all clients instead of only the observed ones', opened)
       : noteOn('server-address', 'No DNS name is known for these addresses', ofKind('cidr')),
-    noteOn('many-clients', 'Many client addresses were merged', ofKind('any', 'internet')),
+    noteOn(
+      'many-clients',
+      'Many client addresses were merged, or IPv6 clients were proxied',
+      ofKind('any', 'internet'),
+    ),
     noteOn(
       'lookup-only',
       'These names need only their lookup; /icmp allows that and ping',

@@ -5,6 +5,7 @@ import type { Scope } from '../runtime/scope.ts'
 import { egressPeersOf } from '../topology/policy/in-force.ts'
 import { reportMissingNames } from './missing-names.ts'
 import { LookupMonitor } from './monitor.ts'
+import { followProxiedClients } from './proxied-clients.ts'
 import { TrafficReader } from './reader.ts'
 import { TrafficStream } from './stream.ts'
 
@@ -18,15 +19,19 @@ export interface TrafficFeature extends Feature {
 /** Starts the feature. */
 export function startTraffic(
   scope: Scope,
-  { store, forwarding, names }: Pick<Core, 'store' | 'forwarding' | 'names'>,
+  core: Pick<Core, 'store' | 'forwarding' | 'names' | 'proxiedClients'>,
   { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
 ): TrafficFeature {
+  const { store, forwarding, names, proxiedClients } = core
   const peersOf = (id: string) => {
     const endpoint = recent.endpoint(id)
     return endpoint === undefined ? [] : egressPeersOf(store, endpoint)
   }
   const deniedLookups = new LookupMonitor(scope, lookups.queries, { searchOf, peersOf })
   const stream = new TrafficStream(scope, forwarding.traffic, recent)
+  followProxiedClients(scope, proxiedClients, store, (connections) =>
+    stream.emit({ connections, gaps: [] }),
+  )
   reportMissingNames(scope, { stream, reader: store, names })
   return { deniedLookups, stream, traffic: new TrafficReader(forwarding, scope.clock) }
 }

@@ -45,6 +45,8 @@ export interface Sighting extends Omit<PolicyEntry, 'peer'> {
   readonly isSilent?: true
   /** Set for the many public peers that the kernel has merged. It replaces `address`. */
   readonly isInternet?: true
+  /** Set for a client of the port proxy, which only `any` admits. */
+  readonly isProxied?: true
 }
 
 /** The protocols that an entry can name, by IP protocol number. */
@@ -104,8 +106,10 @@ export function sightingsOf(
 ): readonly Sighting[] {
   const { client, server, path, verdict, arrival, unattributed } = connection
   const hello = connection.hello ?? unattributed?.earlierHello
-  if (path === undefined && (hello === undefined || verdict === 'denied')) return []
   const isObserved = ({ port }: End) => observedEndpoint(dependencies, port) !== undefined
+  if (connection.proxyVerdict !== undefined && verdict !== 'denied' && isObserved(server))
+    return [{ ...sightingOf(dependencies, connection, 'ingress'), isProxied: true }]
+  if (path === undefined && (hello === undefined || verdict === 'denied')) return []
   // The entry of a new connection depends on its hello, which is in another event.
   const isEgress = isObserved(client) && (unattributed === undefined || hello !== undefined)
   const sightings = [
@@ -161,6 +165,7 @@ export function entriesFor(
   const { recent, hostAddresses } = dependencies
   const { endpoint, direction, address } = sighting
   if (sighting.isInternet) return entriesOf({ ...sighting, keyword: 'internet' })
+  if (sighting.isProxied) return entriesOf({ ...sighting, keyword: 'any' })
   const network = networkOf(recent, endpoint)
   const neighbor = network && nameNeighbor(dependencies, network, sighting)
   const gateways = subnetsOf(network).flatMap(({ gateway }) => gateway ?? [])

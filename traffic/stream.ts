@@ -5,6 +5,8 @@
  *   the sensor        forwarded packets, also those that only observe mode lets pass
  *   the server names  connections whose verdict depends on their name; the sensor adds their route, earlier or later
  *   the denials       dropped packets
+ *
+ * The port proxy adds its clients (proxied-clients.ts).
  */
 import { LRUCache } from 'lru-cache'
 import type { Denial } from '../forwarder/observe/denials.ts'

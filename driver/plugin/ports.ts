@@ -1,7 +1,6 @@
 /** The ProgramExternalConnectivity and RevokeExternalConnectivity calls. Port mappings are stored in the endpoint. */
 
 import type { Links } from '../../datapath/link.ts'
-import { displayName, type Names } from '../../names/names.ts'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onStore } from '../../runtime/trigger.ts'
@@ -182,7 +181,7 @@ function publishedHere({ store, host }: DriverState): readonly PortMapping[] {
 }
 
 /** Reserves the ports of existing containers at startup, and releases ports when their endpoint is deleted. */
-export function followPorts(scope: Scope, context: DriverState, names: Names): void {
+export function followPorts(scope: Scope, context: DriverState): void {
   const { store, host, ports, locks, warn } = context
   const has = (endpoint: Endpoint | undefined) =>
     endpoint?.host === host && endpoint.publications.length > 0
@@ -198,13 +197,6 @@ export function followPorts(scope: Scope, context: DriverState, names: Names): v
     }
   }
   scope.own(ports)
-  scope.addProblems('the port proxy', () => {
-    const { crowded } = ports
-    const publishers = marked(store, 'endpoint', publisherMark(host))
-      .filter(({ publications }) => publications.some(({ hostPort }) => crowded.includes(hostPort)))
-      .map(({ id }) => displayName(id, names))
-    return publishers.length === 0 ? [] : [{ code: 'proxy-limit', ports: publishers }]
-  })
   scope.loop({
     name: 'host-port-reservation',
     hasCooldown: false,

@@ -68,6 +68,7 @@ export function coreOf(scope: Scope, store: Store, hostId = 'h1'): Core {
     names: docker.names,
     forwarding,
     driverCalls: new Emitter(),
+    proxiedClients: new Emitter(),
     reconciler: { passes: 0 },
     gateway: { passes: 0 },
   }

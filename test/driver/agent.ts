@@ -127,6 +127,7 @@ export async function startAgent(t: ExecutionContext, given: AgentSettings = {})
     dockerSocket: '/nonexistent/docker.sock',
     scope: managed?.scope ?? 'local',
     stateDir: dir,
+    runDir: dir,
     store: 'leveldb:',
   }
   const access = { ...fakeAccess(links, dir), ...given.access }
@@ -182,7 +183,7 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     released: new RecentCalls(now),
     pending: new PendingDeletions(),
     locks: new KeyedMutex(),
-    ports: new HostPorts(memoryBytes),
+    ports: new HostPorts(1_024, (client) => client.destroy()),
     exposedPorts: new Map(),
     isDockerStarting: () => false,
     hasRemovedSandbox: () => false,

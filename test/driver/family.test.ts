@@ -254,6 +254,8 @@ test('a restarted agent reserves the published ports again', async (t) => {
   t.is(await listen(port, '0.0.0.0'), 'EADDRINUSE')
 })
 
+const targetAt = (port: number) => ({ host: '127.0.0.1', port, endpoint: b, containerPort: 80 })
+
 test('connections to [::1] are proxied to the container', async (t) => {
   const container = createServer({ allowHalfOpen: true }, (socket) => {
     let received = ''
@@ -265,11 +267,10 @@ test('connections to [::1] are proxied to the container', async (t) => {
   await once(container.listen(0, '127.0.0.1'), 'listening')
   t.teardown(() => container.close())
   const address = container.address()
-  const target =
-    typeof address === 'object' ? { host: '127.0.0.1', port: address?.port ?? 0 } : undefined
+  const target = targetAt(typeof address === 'object' ? (address?.port ?? 0) : 0)
   const port = await freePort()
   const agent = await start(t, {
-    resolvePublishedPort: async (_, hostPort) => (hostPort === port ? target : undefined),
+    resolvePublishedPort: (_, hostPort) => (hostPort === port ? target : undefined),
   })
   await agent.attach(ipv6, b, '', 'fd00:6::2/64')
   await must(agent, 'ProgramExternalConnectivity', publishBody(ipv6, b, port))
@@ -282,9 +283,9 @@ test('a full proxy is reported with the name of its container', async (t) => {
   const container = createServer((socket) => socket.on('error', () => {}).end('hello'))
   await once(container.listen(0, '127.0.0.1'), 'listening')
   t.teardown(() => container.close())
-  const target = { host: '127.0.0.1', port: (container.address() as { port: number }).port }
+  const target = targetAt((container.address() as { port: number }).port)
   const port = await freePort()
-  const agent = await start(t, { resolvePublishedPort: async () => target, memoryBytes: 2 ** 23 })
+  const agent = await start(t, { resolvePublishedPort: () => target, memoryBytes: 2 ** 23 })
   await agent.attach(ipv6, b, '', 'fd00:6::2/64')
   await must(agent, 'ProgramExternalConnectivity', publishBody(ipv6, b, port))
   const isServed = () =>

@@ -1,5 +1,5 @@
 import test from 'ava'
-import { ProxySlots, type SlotUser, sourceOf } from '../../driver/proxy-slots.ts'
+import { ProxySlots, type SlotUser, sourceOf } from '../../driver/port-proxy/slots.ts'
 
 type Client = SlotUser & { isOpen: boolean }
 

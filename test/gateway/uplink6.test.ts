@@ -60,6 +60,8 @@ test('an IPv6-only network gets an uplink and can publish ports', async (t) => {
   t.deepEqual(proxyTarget(store, { uplinks, portMappings }, '::1', 8080), {
     host: 'fd00:1::5',
     port: 80,
+    endpoint: 'a',
+    containerPort: 80,
   })
   t.is(proxyTarget(store, { uplinks, portMappings }, '::1', 8081), undefined)
   t.false(needsPlan(store, host))
@@ -81,7 +83,12 @@ test('an IPv6 subnet that two routers share uses NAT66', async (t) => {
   t.notRegex(text, /ipv4 tcp dport/)
   const rules = store.list('rule').filter(({ chain }) => chain.endsWith('published'))
   t.like(rules, [{ action: { kind: 'dnat', targets: [{ first: 'fd00:1::5' }] } }])
-  t.deepEqual(proxyTarget(store, { uplinks, portMappings }, '::1', 8080), { host: inside, port })
+  t.deepEqual(proxyTarget(store, { uplinks, portMappings }, '::1', 8080), {
+    host: inside,
+    port,
+    endpoint: 'a',
+    containerPort: 80,
+  })
   t.is(proxyTarget(store, { uplinks, portMappings }, '::1', 8081), undefined)
 })
 

@@ -277,11 +277,11 @@ test('a half-closed connection lasts an idle hour, unless it was never answered'
     return port
   })
   world.wait(150_000, 10_000)
-  t.is(sendReply(world, unanswered, tcp.ack), undefined)
+  t.is(sendReply(world, unanswered, tcp.ack), 'up', 'the router rejects it')
   world.wait(3_400_000, 10_000)
   t.is(sendReply(world, waiting, tcp.ack), 'if0')
   world.wait(100_000, 10_000)
-  t.is(sendReply(world, expiring, tcp.ack), undefined)
+  t.is(sendReply(world, expiring, tcp.ack), 'up')
 })
 
 test('thousands of consecutive short connections each get a port', (t) => {

@@ -1,6 +1,6 @@
 /** The ports of an endpoint as Docker reports them for its bridge driver: one binding for each host address. */
 import type { Endpoint, PortMapping } from '../../../topology/model.ts'
-import { isProxyOpen } from '../../../topology/port-proxy.ts'
+import { isServed, judgeProxied } from '../../../topology/port-proxy.ts'
 import { everyAddress, everyIpv6, scopeOf } from '../../../topology/published.ts'
 import type { Reader } from '../../../topology/store/store.ts'
 import { familiesOf } from './port-mapping.ts'
@@ -10,9 +10,11 @@ export function portBindingsOf(reader: Reader, endpoint: Endpoint): readonly Por
   return endpoint.publications.flatMap((mapping) => {
     const { ipv4, ipv6, address } = scopeOf(mapping.hostAddress)
     if (address !== undefined) return mapping
+    // The agent holds no socket for the ports of a CNI runtime.
+    const hasProxy = mapping.protocol === 'tcp' && endpoint.cni === undefined
     const servesIpv6 =
       familiesOf(reader, endpoint, mapping).ipv6 ||
-      (mapping.protocol === 'tcp' && isProxyOpen(reader, endpoint))
+      (hasProxy && isServed(judgeProxied(reader, endpoint, mapping.port)))
     const wildcards = [
       ...(ipv4 ? [everyAddress] : []),
       ...(ipv6 && (servesIpv6 || !ipv4) ? [everyIpv6] : []),

@@ -1,7 +1,7 @@
 /** Selection of the host addresses and host ports on which container ports are published. */
 
 import type { Endpoint, PortMapping } from '../../../topology/model.ts'
-import { hasLists } from '../../../topology/policy/list.ts'
+import { judgeByList } from '../../../topology/port-proxy.ts'
 import {
   everyAddress,
   everyIpv4,
@@ -104,8 +104,9 @@ function isProxied(reader: Reader, endpoint: Endpoint, request: PortRequest): bo
   if (request.protocol !== 'tcp' || scopeOf(request.hostAddress).ipv4) return false
   // The agent holds no socket for the ports of a CNI runtime, and a tenant link has only the IPv4 mappings.
   if (endpoint.cni !== undefined || endpoint.address === undefined) return false
-  // The proxy would not serve a filtered port (topology/port-proxy.ts).
-  if (endpoint.securityGroups?.length || hasLists(endpoint.policy)) return false
+  // The proxy would deny every client.
+  if (endpoint.securityGroups?.length) return false
+  if (judgeByList(reader, endpoint, request.port) === 'unlisted') return false
   return reader.get('network', endpoint.network)?.provider === undefined
 }
 

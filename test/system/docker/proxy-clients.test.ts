@@ -45,8 +45,19 @@ test.serial(
     t.is(await chat.read(), '3000')
     t.notRegex(await problems(), /shop/)
 
-    for (const clients of [chat, shop]) clients.stdin?.end()
+    shop.stdin?.end()
     const count = 'ls /proc/$(cat /run/midonet/agent.pid)/fd | wc -l'
-    await eventually(t, async () => (await engine.run('sh', '-c', count)).stdout, /^\d{2,3}\s*$/)
+    const descriptors = async () => (await engine.run('sh', '-c', count)).stdout
+    await eventually(t, descriptors, /^6\d{3}\s*$/)
+
+    const late = hold('8002', 2_000)
+    t.is(await late.read(), '2000')
+    await engine.stopAgent()
+    await engine.startAgent()
+    for (const clients of [chat, late]) clients.stdin?.write('\n')
+    t.deepEqual([await chat.read(), await late.read()], ['3000', '2000'])
+    t.regex(await descriptors(), /^\d{2,3}\s*$/)
+    for (const clients of [chat, late]) clients.stdin?.end()
+    await eventually(t, async () => (await engine.run('pgrep', 'midonet-relay')).stdout, '')
   },
 )

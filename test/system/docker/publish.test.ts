@@ -58,7 +58,10 @@ scenario('IPv6 clients reach a container without IPv6, unless a group filters it
   const trace = async (port: number) =>
     (await engine.midonet('trace', outsideAddress6, `[${hostAddress6}]:${port}`)).stdout
   t.regex(await trace(18089), /the agent's proxy.*port old: output/s)
-  t.notRegex(await trace(18090), /\bmember\b/)
+  const cause = /the proxy for IPv6 clients would bypass a security group or chain/
+  t.regex(await trace(18090), cause)
+  const denials = async () => (await engine.midonet('flows', '--denied')).stdout
+  await eventually(t, denials, new RegExp(`${outsideAddress6} .*member.*${cause.source}`))
 })
 
 scenario('a container on two networks answers its published port from both', async (t) => {

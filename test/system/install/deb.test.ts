@@ -132,6 +132,24 @@ ip netns exec a busybox ping -q -i 0.1 -c 250 10.1.0.3 & sleep 1; dpkg -i /packa
   t.regex(await sh('midonet status --verbose'), /flow limit: 20000/)
 })
 
+test.serial('a connection to [::1] outlives an upgrade, and ends with the package', async (t) => {
+  await sh(`tar -C /bin -c busybox | docker import - box
+docker network create -d midonet --subnet 10.2.0.0/24 blue
+docker run -d --name echo --network blue -p 8080:80 box /busybox nc -ll -p 80 -e /busybox cat`)
+  t.teardown(() => sh('docker rm -f echo; docker network rm blue'))
+  await waitFor('the server', () => sh('docker exec echo /busybox netstat -ltn'), /:80 /)
+  // The next version need not have this file, or the same input for it.
+  const said = await sh(`bash -c 'exec 3<>/dev/tcp/::1/8080
+ask() { echo $1 >&3; read -t 20 -r line <&3 2>/dev/null; echo "got $line, $(pgrep -c midonet-relay)"; }
+ask first
+rm -v /usr/lib/midonet/build/relay-process.js; dpkg -i /package.deb >/dev/null 2>&1
+ask second
+apt-get remove -y midonet >/dev/null 2>&1
+read -t 20 -r line <&3; echo "left $(pgrep -c midonet-relay)"' 2>&1`)
+  await sh(`${install} /package.deb`)
+  t.regex(said, /^got first, 0\nremoved .*\ngot second, 1\n.*reset by peer\nleft 0\n/)
+})
+
 test.serial('etcd outlives the agent, stops with the package, and keeps its data', async (t) => {
   await startBgp()
   t.regex(await sh('midonet cluster init --no-encrypt'), /midonet cluster join/)

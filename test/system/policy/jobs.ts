@@ -29,6 +29,7 @@ export const jobs: readonly Job[] = [
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
     env: { MIDONET_DATAPATH: 'ovs' },
   },
+  { name: 'proxied-clients', files: ['system/policy/proxied'], shards: ['features'] },
   { files: ['system/policy/lists-hosts'], shards: ['faults'] },
   { ...history, variant: 'fixed', shards: ['features'] },
   { ...history, ...soak, needs: historyNeeds },

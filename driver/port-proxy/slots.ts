@@ -2,8 +2,8 @@
  * The sharing of the port proxy's connections. While there is room, any client may use it. Afterwards a new connection
  * displaces the oldest one of the port, and then of the client, that has the most, so that none locks the others out.
  */
-import { parseIpv6 } from '../packet/address.ts'
-import { largest } from '../runtime/offenders.ts'
+import { parseIpv6 } from '../../packet/address.ts'
+import { largest } from '../../runtime/offenders.ts'
 
 /** A connection, or one direction of it. */
 export interface SlotUser {
