@@ -72,6 +72,7 @@ const tempestPackages = ['python3-tempest', 'neutron-tempest-plugin', 'python3-p
  * after the installation, so a program must not depend on its prefix.
  */
 export const condaPackages = {
+  'conda-cares': ['c-ares=1.34.8'],
   'conda-clients': [
     'curl=8.23.0',
     'go-nocgo=1.26.3',

@@ -36,6 +36,7 @@ export const packageSets = {
   ],
   'console-packages': ['chromium', 'fonts-dejavu-core', 'prometheus'],
   'client-packages': ['chromium', 'curl', 'git', 'openssl', 'python3-pip'],
+  'resolver-packages': ['gcc', 'libc6-dev', 'musl-tools', 'nginx-light'],
   'wheel-packages': wheelPackages,
   lintian: ['lintian'],
   'ipv6-clients': ['isc-dhcp-client', 'ndisc6'],

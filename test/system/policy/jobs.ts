@@ -48,6 +48,11 @@ export const jobs: readonly Job[] = [
     env: { HISTORY: mistakes },
   },
   { ...history, ...soak, shards: ['search'], ...against('docker', 'sid', historyNeeds) },
+  {
+    files: ['system/policy/parity'],
+    ...soak,
+    needs: ['resolver-packages', 'conda-cares', 'conda-clients'],
+  },
   { ...labels, shards: ['faults'] },
   { files: ['system/policy/selection'], shards: ['faults'], needs: ['conda-compose'] },
   { files: ['system/policy/lost-options'], shards: ['faults'] },
