@@ -36,7 +36,7 @@ export interface Settings {
   readonly hasIpv6: boolean
   readonly hasOwnServer: boolean
   /** The transport that the network blocks on port 53. */
-  readonly blocked: 'udp' | undefined
+  readonly blocked: 'udp' | 'tcp' | undefined
   readonly truncation: 'partial' | 'empty'
   readonly search: readonly string[]
   readonly options: readonly string[]
@@ -59,11 +59,12 @@ export const servedPort = 8000
 
 const stepCount = 40
 const longTtlS = 3_600
+const isLasting = ({ ttlS }: { readonly ttlS: number }) => ttlS === longTtlS
 const searchDomain = 'corp.example'
 const domains = [searchDomain, `prod.${searchDomain}`, 'example.com', 'eu.shop.example.org']
 const plain = { chain: [], ttlS: 0, hasIpv6: false, isPrivate: false, isLate: false }
 /** An object store, with 8 new addresses in each answer. */
-const store: Site = { ...plain, id: 90, name: 'store.example.com', size: 8, isRotating: true }
+const store: Site = { id: 90, name: 'store.example.com', ...plain, size: 8, isRotating: true }
 /** No list covers this site. */
 export const unlisted: Site = { ...store, id: 91, name: 'unlisted.example.net', size: 1 }
 
@@ -99,7 +100,7 @@ export function drawCase(seed: number): Case {
 }
 
 function drawSettings(dice: Dice): Settings {
-  const blocked = dice.oneIn(5) ? 'udp' : undefined
+  const blocked = dice.of(['udp', 'tcp', undefined, undefined, undefined])
   return {
     hasIpv6: dice.oneIn(2),
     hasOwnServer: dice.oneIn(2),
@@ -109,7 +110,7 @@ function drawSettings(dice: Dice): Settings {
     options: [
       ...dice.of([[], [], ['ndots:1'], ['ndots:2'], ['ndots:5']]),
       ...dice.of([[], [], ['edns0'], ['single-request']]),
-      ...(blocked === 'udp' || dice.oneIn(6) ? ['use-vc'] : []),
+      ...(blocked === 'udp' || (blocked === undefined && dice.oneIn(5)) ? ['use-vc'] : []),
     ],
     ingress: dice.of([undefined, `any:${servedPort}`]),
     isStored: !dice.oneIn(4),
@@ -181,7 +182,11 @@ class StepGenerator {
       for (const event of events) if (event.at === at) this.#steps.push(...event.draw())
       this.#steps.push(...this.#traffic(dice.of(this.#sites)))
     }
-    return [...this.#steps, { kind: 'finish' }]
+    return [
+      ...this.#steps,
+      ...this.#sites.flatMap((site) => this.#reuses(site)),
+      { kind: 'finish' },
+    ]
   }
 
   #traffic(site: Site): readonly Step[] {
@@ -197,25 +202,34 @@ class StepGenerator {
           : { kind: 'open-published', from: dice.of(origins), isHalfClosed },
       ],
     ]
-    // An address expires after its TTL and the hold time, unless the name still resolves to it.
-    const isLasting = [site, ...site.chain].every(({ ttlS }) => ttlS === longTtlS)
-    if (this.#resolved.has(site) && (isLasting || !site.isRotating || !this.#settings.isHoldShort))
+    const reuses = this.#reuses(site)
+    if (reuses.length > 0)
       choices.push(
-        () => [{ kind: 'cached', site }],
-        () => [{ kind: 'cached', site }],
-        () => [{ kind: 'reverse', site, client: this.#client(['glibc', 'musl', 'go']) }],
+        () => [dice.of(reuses)],
+        () => [dice.of(reuses)],
       )
-    // A client asks for the target of a CNAME only while it may cache the records that lead there.
-    const targets = site.chain.filter((_, at) =>
-      site.chain.slice(0, at + 1).every(({ ttlS }) => ttlS === longTtlS),
-    )
-    const chase = () => [this.#request('cname-target', site, dice.of(targets).target)]
-    if (this.#resolved.has(site) && targets.length > 0) choices.push(chase, chase)
     // The agent can know an address without a lookup only if an exact entry always resolves to it.
     const isExact = this.#list.some((entry) => entry.toLowerCase().startsWith(site.name))
     if (isExact && !site.isRotating && !site.isLate && !this.#resolved.has(site))
-      choices.push(() => [{ kind: 'redirect', site }])
+      return [{ kind: 'redirect', site }, this.#lookup(site)]
     return dice.of(choices)()
+  }
+
+  /** Returns the steps that depend on an earlier lookup of a site. */
+  #reuses(site: Site): readonly Step[] {
+    if (!this.#resolved.has(site)) return []
+    const steps: Step[] = []
+    // An address expires after its TTL and the hold time, unless the name still resolves to it.
+    if ([site, ...site.chain].every(isLasting) || !site.isRotating || !this.#settings.isHoldShort)
+      steps.push(
+        { kind: 'cached', site },
+        { kind: 'reverse', site, client: this.#client(['glibc', 'musl', 'go']) },
+      )
+    // A client asks for the target of a CNAME only while it may cache the records that lead there.
+    const targets = site.chain.filter((_, at) => site.chain.slice(0, at + 1).every(isLasting))
+    if (targets.length > 0)
+      steps.push(this.#request('cname-target', site, this.#dice.of(targets).target))
+    return steps
   }
 
   #lookup(site: Site): Lookup {
@@ -224,12 +238,10 @@ class StepGenerator {
       site.name.endsWith(`.${domain}`) ? site.name.slice(0, -domain.length - 1) : [],
     )
     const lookup = this.#request('lookup', site, site.name)
-    // nginx has no search list, and musl none for a name with enough dots.
-    const canSearch = lookup.client !== 'nginx' && lookup.client !== 'musl'
-    // These two can also fail at a large answer, and then know nothing of the site.
     if (!this.#missing.has(site)) this.#resolved.add(site)
+    // nginx has no search list.
     if (lookup.client === 'nginx') return lookup
-    const names = [lookup.name, `${lookup.name}.`, ...short, ...(canSearch ? short : [])]
+    const names = [lookup.name, `${lookup.name}.`, ...short, ...short]
     return { ...lookup, name: this.#dice.of(names) }
   }
 
@@ -242,10 +254,9 @@ class StepGenerator {
     return { kind, site, client, name: dice.spell(name), family: isOnly4 ? 4 : family }
   }
 
-  /** musl and nginx ignore `use-vc`, so without UDP they would only wait for their timeouts. */
+  /** Only glibc and Go follow `use-vc`. Without UDP, the others would wait for their timeouts. */
   #client(choices: readonly Client[]): Client {
-    const hasUdp = this.#settings.blocked !== 'udp'
-    return this.#dice.of(choices.filter((client) => hasUdp || !['musl', 'nginx'].includes(client)))
+    return this.#dice.of(this.#settings.blocked === 'udp' ? ['glibc', 'go'] : choices)
   }
 
   #replace(): readonly Step[] {
@@ -278,7 +289,7 @@ export function describe(value: Step | Site | Settings): string {
   const words = Object.entries(value).flatMap(([key, field]) => {
     if (field === false || field === undefined || field.length === 0 || key === 'id') return []
     if (field === true) return key
-    if (key === 'kind' || key === 'name') return field
+    if (key === 'kind') return field
     if (key !== 'chain') return `${key}=${field.name ?? field}`
     return (field as Site['chain']).map(({ target, ttlS }) => `-(${ttlS} s)-> ${target}`)
   })

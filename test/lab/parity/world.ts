@@ -8,9 +8,9 @@
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { waitFor } from '../../wait.ts'
 import { hostNamespaceOf, MockUpstream, setResolvers } from '../dns-upstream.ts'
-import { proxyDns } from '../docker/policy.ts'
 import { Engine, EngineError, hostAddress, image, outsideAddress } from '../engine.ts'
 import { timers } from '../timers.ts'
 import { type Case, type Origin, servedPort } from './case.ts'
@@ -22,6 +22,8 @@ import { siteSubnets, Zone } from './zone.ts'
 export const shortHoldMs = 5_000
 
 const [hostAddress6, outsideAddress6, ownServer] = ['2001:db8::1', '2001:db8::2', '44.0.0.53']
+/** A reset spares the clients their timeouts for each large answer. */
+const filters = { udp: 'udp dport 53 drop', tcp: 'tcp dport 53 reject with tcp reset' } as const
 const sides = {
   bridge: { driver: 'bridge', number: 1 },
   listed: { driver: 'midonet', number: 2 },
@@ -99,7 +101,7 @@ export class World {
     }
     await this.engine.sh(`ip netns exec outside nft 'flush ruleset; add table inet dns
       add chain inet dns in { type filter hook input priority 0; }
-      ${blocked === undefined ? '' : `add rule inet dns in ${blocked} dport 53 drop`}'`)
+      ${blocked === undefined ? '' : `add rule inet dns in ${filters[blocked]}`}'`)
     if (isStored) await this.setList(drawn.list)
     const [bridge, listed] = await Promise.all([
       this.#startSide('bridge', drawn),
@@ -117,7 +119,7 @@ export class World {
     const { engine } = this
     const port = 9000 + sides[name].number
     const policy = [
-      ...proxyDns,
+      `--dns=${dnsProxyAddress}`,
       `--label=org.midonet.egress=${settings.isStored ? '@sites' : list.join(' ')}`,
       ...(settings.ingress ? [`--label=org.midonet.ingress=${settings.ingress}`] : []),
     ]
