@@ -27,6 +27,7 @@ export type Step =
   | { readonly kind: 'published'; readonly from: Origin }
   | { readonly kind: 'open'; readonly site: Site; readonly isHalfClosed: boolean }
   | { readonly kind: 'open-published'; readonly from: Origin; readonly isHalfClosed: boolean }
+  | { readonly kind: 'open-neighbor'; readonly isHalfClosed: boolean }
   | { readonly kind: 'pause'; readonly isLong: boolean }
   | { readonly kind: 'replace'; readonly list: readonly string[] }
   | { readonly kind: 'restart'; readonly during: Site | undefined }
@@ -54,7 +55,7 @@ export interface Case {
   readonly steps: readonly Step[]
 }
 
-/** The container's port that is published. */
+/** The port of the container, which is published, and of its neighbor. */
 export const servedPort = 8000
 
 const stepCount = 40
@@ -144,9 +145,10 @@ function drawList(dice: Dice, sites: readonly Site[]): readonly string[] {
     const labels = name.split('.')
     return ['*', ...labels.slice(1 + dice.below(labels.length - 2))].join('.')
   })
-  return [...new Set(peers)].map(
+  const entries = [...new Set(peers)].map(
     (peer) => dice.spell(peer) + dice.of([':80', ':80', '', '/tcp', ':80-90', '.:80/tcp']),
   )
+  return [...entries, `neighbor:${servedPort}`]
 }
 
 /** Draws each step from those that make sense after the earlier ones. */
@@ -197,9 +199,11 @@ class StepGenerator {
       () => [this.#lookup(site)],
       () => [this.#lookup(site), { kind: 'open', site, isHalfClosed }],
       () => [
-        dice.oneIn(2)
-          ? { kind: 'published', from: dice.of(origins) }
-          : { kind: 'open-published', from: dice.of(origins), isHalfClosed },
+        dice.of<Step>([
+          { kind: 'published', from: dice.of(origins) },
+          { kind: 'open-published', from: dice.of(origins), isHalfClosed },
+          { kind: 'open-neighbor', isHalfClosed },
+        ]),
       ],
     ]
     const reuses = this.#reuses(site)
@@ -254,9 +258,12 @@ class StepGenerator {
     return { kind, site, client, name: dice.spell(name), family: isOnly4 ? 4 : family }
   }
 
-  /** Only glibc and Go follow `use-vc`. Without UDP, the others would wait for their timeouts. */
+  /** It leaves out the clients that would only wait for their timeouts on the bridge. */
   #client(choices: readonly Client[]): Client {
-    return this.#dice.of(this.#settings.blocked === 'udp' ? ['glibc', 'go'] : choices)
+    const { blocked } = this.#settings
+    // The others ignore `use-vc`.
+    if (blocked === 'udp') return this.#dice.of(['glibc', 'go'])
+    return this.#dice.of(choices.filter((client) => blocked !== 'tcp' || client !== 'nginx'))
   }
 
   #replace(): readonly Step[] {

@@ -99,6 +99,8 @@ class Run {
         return this.#keepOpen(title, step, (side) =>
           openPage(side.published[step.from], step.isHalfClosed),
         )
+      case 'open-neighbor':
+        return this.#keepOpen(title, step, (side) => openPage(side.neighbor, step.isHalfClosed))
       case 'finish':
         return void (await Promise.all(this.#open.splice(0).map((finish) => finish())))
       case 'busy':

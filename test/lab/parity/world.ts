@@ -1,5 +1,6 @@
 /**
- * The machine of the cases. Each case gets two containers that differ only in their network and list.
+ * The machine of the cases. Each case gets two containers that differ only in their network and lists. Each network
+ * also has a neighbor, which has both lists on MidoNet.
  *
  *   bridge ── Docker's bridge ──┐
  *                               ├── the host ── outside: all sites, the host's DNS server, the containers' own
@@ -22,6 +23,7 @@ import { siteSubnets, Zone } from './zone.ts'
 export const shortHoldMs = 5_000
 
 const [hostAddress6, outsideAddress6, ownServer] = ['2001:db8::1', '2001:db8::2', '44.0.0.53']
+const proxyDns = `--dns=${dnsProxyAddress}`
 /** A reset spares the clients their timeouts for each large answer. */
 const filters = { udp: 'udp dport 53 drop', tcp: 'tcp dport 53 reject with tcp reset' } as const
 const sides = {
@@ -34,6 +36,7 @@ type SideName = keyof typeof sides
 export interface Side {
   readonly name: SideName
   readonly namespace: string
+  readonly neighbor: Path
   /** The paths to its published port. */
   readonly published: Readonly<Record<Origin, Path>>
 }
@@ -42,8 +45,8 @@ export class World {
   readonly engine: Engine
   readonly #folder = mkdtempSync(join(tmpdir(), 'midonet-clients-'))
   readonly #servers = { host: new MockUpstream(), own: new MockUpstream() }
-  /** The first one belongs to the sites, and the others to the current case. */
-  readonly #closers: (() => void)[] = []
+  /** The functions that end the page servers of the machine, and of the current case. */
+  readonly #closers: Record<'machine' | 'case', (() => void)[]> = { machine: [], case: [] }
   #mounts: readonly string[] = []
   #isHoldShort = false
 
@@ -71,7 +74,7 @@ export class World {
   async #prepare(): Promise<void> {
     const outside = await this.engine.namespaceOf('outside')
     this.#mounts = await buildClients(this.#folder)
-    this.#closers.push(await servePages(outside, 80))
+    this.#closers.machine.push(await servePages(outside, 80))
     await this.#servers.host.listen(outsideAddress, 53, outside)
     await this.#servers.own.listen(ownServer, 53, outside)
     for (const [name, { driver, number }] of Object.entries(sides)) {
@@ -79,14 +82,28 @@ export class World {
       const ipv6 = ['--ipv6', '--subnet', `fd00:${number}::/64`]
       await this.engine.mustDocker(...create, `10.${number}.4.0/24`, `${name}4`)
       await this.engine.mustDocker(...create, `10.${number}.6.0/24`, ...ipv6, `${name}6`)
+      await Promise.all([4, 6].map((version) => this.#startNeighbor(name, `${name}${version}`)))
     }
+  }
+
+  async #startNeighbor(side: string, network: string): Promise<void> {
+    const lists = [`ingress=listed:${servedPort}`, 'egress=none']
+    const policy = [proxyDns, ...lists.map((list) => `--label=org.midonet.${list}`)]
+    const name = `neighbor-${network}`
+    await this.engine.sleeper(
+      name,
+      network,
+      '--network-alias=neighbor',
+      ...(side === 'listed' ? policy : []),
+    )
+    this.#closers.machine.push(await servePages(await this.engine.namespaceOf(name), servedPort))
   }
 
   /** Replaces the zone, the network's filter and the containers of the last case. */
   async setUp(drawn: Case): Promise<{ zone: Zone; bridge: Side; listed: Side }> {
     const { hasOwnServer, truncation, blocked, isHoldShort, isStored } = drawn.settings
-    for (const close of this.#closers.splice(1)) close()
-    await this.engine.sh('docker ps -aq | xargs -r docker rm -f')
+    for (const close of this.#closers.case.splice(0)) close()
+    await this.engine.sh('docker ps -aq --filter label=case | xargs -r docker rm -f')
     if (isHoldShort !== this.#isHoldShort) {
       await this.engine.stopAgent()
       await this.engine.startAgent('022', isHoldShort ? timers({ dnsHold: shortHoldMs }) : {})
@@ -117,14 +134,15 @@ export class World {
 
   async #startSide(name: SideName, { settings, list }: Case): Promise<Side> {
     const { engine } = this
+    const network = `${name}${settings.hasIpv6 ? 6 : 4}`
     const port = 9000 + sides[name].number
     const policy = [
-      `--dns=${dnsProxyAddress}`,
+      proxyDns,
       `--label=org.midonet.egress=${settings.isStored ? '@sites' : list.join(' ')}`,
       ...(settings.ingress ? [`--label=org.midonet.ingress=${settings.ingress}`] : []),
     ]
     await engine.mustDocker(
-      ...['run', '-d', '--name', name, '--network', `${name}${settings.hasIpv6 ? 6 : 4}`],
+      ...['run', '-d', '--name', name, '--label=case', '--network', network],
       ...['-p', `${port}:${servedPort}`, ...this.#mounts],
       ...(name === 'listed' ? policy : []),
       ...(settings.hasOwnServer ? ['--dns', ownServer] : []),
@@ -133,7 +151,7 @@ export class World {
       ...[image, ...nginxCommand],
     )
     const namespace = await engine.namespaceOf(name)
-    this.#closers.push(await servePages(namespace, servedPort))
+    this.#closers.case.push(await servePages(namespace, servedPort))
     await waitFor(
       'nginx',
       () => fetchPage({ namespace, host: '127.0.0.1', port: nginxPort }),
@@ -146,11 +164,12 @@ export class World {
       localhost: { namespace: host, host: '127.0.0.1', port },
       localhost6: { namespace: host, host: '::1', port },
     }
-    return { name, namespace, published }
+    const address = await engine.address(`neighbor-${network}`, network)
+    return { name, namespace, neighbor: { namespace, host: address, port: servedPort }, published }
   }
 
   async close(): Promise<void> {
-    for (const close of this.#closers.splice(0)) close()
+    for (const close of Object.values(this.#closers).flat()) close()
     for (const server of Object.values(this.#servers)) server.close()
     await this.engine.close()
     rmSync(this.#folder, { recursive: true, force: true })
