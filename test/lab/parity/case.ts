@@ -30,7 +30,7 @@ export type Step =
   | { readonly kind: 'open-neighbor'; readonly isHalfClosed: boolean }
   | { readonly kind: 'pause'; readonly isLong: boolean }
   | { readonly kind: 'replace'; readonly list: readonly string[] }
-  | { readonly kind: 'restart'; readonly during: Site | undefined }
+  | { readonly kind: 'restart'; readonly during: Site }
   | { readonly kind: 'kill' | 'finish' }
 
 export interface Settings {
@@ -279,8 +279,7 @@ class StepGenerator {
 
   #restart(): readonly Step[] {
     const dice = this.#dice
-    if (!dice.oneIn(3))
-      return [{ kind: 'restart', during: dice.oneIn(2) ? dice.of(this.#sites) : undefined }]
+    if (!dice.oneIn(3)) return [{ kind: 'restart', during: dice.of(this.#sites) }]
     // The connections that the agent proxies end when it is killed.
     const isProxied = (from: Origin) =>
       from === 'localhost6' || (from === 'outside6' && !this.#settings.hasIpv6)

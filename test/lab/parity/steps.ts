@@ -116,12 +116,13 @@ class Run {
       case 'kill':
         await engine.stopAgent('KILL')
         return engine.startAgent()
-      case 'restart': {
-        const { during } = step
+      // A lookup starts while no agent runs.
+      case 'restart':
         await engine.stopAgent()
-        const lookup = during && compare((side) => this.#lookUpPatiently(side, during))
-        await Promise.all([engine.startAgent(), lookup])
-      }
+        await Promise.all([
+          engine.startAgent(),
+          compare((side) => this.#lookUpPatiently(side, step.during)),
+        ])
     }
   }
 

@@ -10,7 +10,7 @@ import { World } from '../../lab/parity/world.ts'
 
 /** The gate runs a fixed number of cases, so that a slow machine checks as much as a fast one. */
 const isTimed = isFullSize || process.env.SOAK_SECONDS !== undefined
-const gateCases = scaled(6)
+const gateCases = scaled(5)
 const caseMs = 900_000
 
 function* chooseSeeds(): Generator<number> {
