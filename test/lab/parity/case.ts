@@ -58,7 +58,7 @@ export interface Case {
 /** The port of the container, which is published, and of its neighbor. */
 export const servedPort = 8000
 
-const stepCount = 40
+const stepCount = 30
 const longTtlS = 3_600
 const isLasting = ({ ttlS }: { readonly ttlS: number }) => ttlS === longTtlS
 const searchDomain = 'corp.example'
@@ -179,16 +179,17 @@ class StepGenerator {
       () => (isStored ? this.#replace() : []),
       () => this.#restart(),
       () => [...this.#missing].flatMap((site) => this.#create(site)),
-    ].map((draw) => ({ draw, at: 10 + dice.below(stepCount - 20) }))
+    ].map((draw) => ({ draw, at: 10 + dice.below(stepCount - 10) }))
     for (let at = 0; at < stepCount; at++) {
-      for (const event of events) if (event.at === at) this.#steps.push(...event.draw())
+      for (const event of events.filter((event) => event.at === at)) {
+        const steps = event.draw()
+        // The next lookup of a site would repair what the event has lost.
+        if (steps.length > 0)
+          this.#steps.push(...steps, ...this.#sites.flatMap((site) => this.#reuses(site)))
+      }
       this.#steps.push(...this.#traffic(dice.of(this.#sites)))
     }
-    return [
-      ...this.#steps,
-      ...this.#sites.flatMap((site) => this.#reuses(site)),
-      { kind: 'finish' },
-    ]
+    return [...this.#steps, { kind: 'finish' }]
   }
 
   #traffic(site: Site): readonly Step[] {

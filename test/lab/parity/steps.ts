@@ -144,6 +144,8 @@ class Run {
   async #compare(title: string, subject: string, act: (side: Side) => Promise<Result>) {
     const [bridge, listed] = await this.#inBoth(act)
     const violation = bridge.isOk && !listed.isOk && `${title}: ${show(bridge, listed)}`
+    // A case with many timeouts takes minutes.
+    if (violation) console.log(`FAILED ${violation}`)
     this.comparisons.push({ subject, isOkOnBridge: bridge.isOk, ...(violation && { violation }) })
   }
 

@@ -77,6 +77,10 @@ export class World {
     this.#closers.machine.push(await servePages(outside, 80))
     await this.#servers.host.listen(outsideAddress, 53, outside)
     await this.#servers.own.listen(ownServer, 53, outside)
+    // Docker before 27 would route these clients, and spare them the timeouts of the host's NAT.
+    await this.engine.sh(`nft 'add table ip6 bridged
+      add chain ip6 bridged out { type nat hook postrouting priority 100; }
+      add rule ip6 bridged out ip6 saddr fd00:${sides.bridge.number}::/64 oifname eth0 masquerade'`)
     for (const [name, { driver, number }] of Object.entries(sides)) {
       const create = ['network', 'create', '-d', driver, '--subnet']
       const ipv6 = ['--ipv6', '--subnet', `fd00:${number}::/64`]

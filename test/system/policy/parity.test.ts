@@ -43,7 +43,7 @@ test("whatever succeeds on Docker's bridge succeeds behind a list that covers it
     all.push(...comparisons)
     if (violations.length === 0) continue
     failures.push(`SEED=${number} SOAK_SECONDS=0 repeats ${violations[0]}`)
-    console.log([...violations.map((text) => `FAILED ${text}`), ...linesOf(drawn)].join('\n'))
+    console.log(linesOf(drawn).join('\n'))
     console.log(world.engine.log('node'))
   }
   const passed = (among: readonly Comparison[]) => among.filter((one) => one.isOkOnBridge).length
