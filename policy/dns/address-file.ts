@@ -5,7 +5,7 @@
  * The file is in the run directory, so it disappears on a reboot, as the containers do.
  *
  *   [endpoint, address, [group…], [[name, expiresMs]…]]      [endpoint, address]      [endpoint]
- *   [endpoint, target, pattern, endMs]
+ *   [endpoint, target, origin, endMs]
  */
 
 import { fromJsonLines, LineFile, readIfExists } from '../../files/file.ts'

@@ -9,14 +9,19 @@ export const limits = {
   targets: 1_024,
   /** The targets that one eviction removes. */
   batch: 128,
+  /** Beyond this number of origins, a target gets only the names of entries, and not those of further questions. */
+  origins: 16,
   /** The shortest time for which a target is remembered. */
   holdMs: 5_000,
 } as const
 
-/** A target, the name of a DNS entry that it inherits, and the Unix time until which it does. */
-export type AliasLine = readonly [endpoint: string, target: string, pattern: string, endMs: number]
+/**
+ * A target, its origin, and the Unix time until which it inherits the entries that match that origin. An origin is the
+ * name of a question or of an entry, so a target survives a change of the list.
+ */
+export type AliasLine = readonly [endpoint: string, target: string, origin: string, endMs: number]
 
-/** The ends of a target, by pattern. */
+/** The ends of a target, by origin. */
 type Ends = Map<string, number>
 
 /** The targets of all endpoints. */
@@ -29,17 +34,23 @@ export class Aliases {
     this.#save = save
   }
 
-  /** Lets the targets in an answer inherit the entries of its question. Returns false if valid ones have made room. */
-  add(endpoint: string, patterns: readonly string[], targets: readonly Timed[]): boolean {
+  /** Gives the targets in an answer their origins. Returns false if valid ones have made room. */
+  add(
+    endpoint: string,
+    patterns: readonly string[],
+    targets: readonly Timed[],
+    asked: readonly string[] = [],
+  ): boolean {
     const nowMs = Date.now()
     const lines = targets.flatMap(({ text, ttlS }) => {
       const keepMs = Math.max(ttlS * 1000, limits.holdMs)
       const ends = this.#ends.get(endpoint)?.get(text)
       // The margin saves a write for each repeated lookup.
       const endMs = nowMs + Math.ceil(keepMs * 1.1)
-      return patterns
-        .filter((pattern) => (ends?.get(pattern) ?? 0) < nowMs + keepMs)
-        .map((pattern): AliasLine => [endpoint, text, pattern, endMs])
+      const names = asked.filter((name) => ends?.has(name) || (ends?.size ?? 0) < limits.origins)
+      return [...new Set([...patterns, ...names])]
+        .filter((origin) => (ends?.get(origin) ?? 0) < nowMs + keepMs)
+        .map((origin): AliasLine => [endpoint, text, origin, endMs])
     })
     const hadRoom = lines.map((line) => this.put(line))
     this.#save(lines)
@@ -47,19 +58,20 @@ export class Aliases {
   }
 
   /** Adds a line without saving it. The result is that of `add`. */
-  put([endpoint, target, pattern, endMs]: AliasLine): boolean {
+  put([endpoint, target, origin, endMs]: AliasLine): boolean {
     const targets = this.#ends.get(endpoint) ?? new Map<string, Ends>()
     const hasRoom = targets.size < limits.targets || targets.has(target) || makeRoom(targets)
     const ends: Ends = targets.get(target) ?? new Map()
-    ends.set(pattern, Math.max(endMs, ends.get(pattern) ?? 0))
+    for (const [old, oldMs] of ends) if (oldMs <= Date.now()) ends.delete(old)
+    ends.set(origin, Math.max(endMs, ends.get(origin) ?? 0))
     this.#ends.set(endpoint, targets.set(target, ends))
     return hasRoom
   }
 
-  /** Returns the names of the entries that a name inherits now. A list may have lost them since. */
-  patternsOf(endpoint: string, name: string): readonly string[] {
+  /** Returns the origins that a name has now. A list may have lost their entries since. */
+  originsOf(endpoint: string, name: string): readonly string[] {
     const ends = this.#ends.get(endpoint)?.get(name) ?? []
-    return [...ends].flatMap(([pattern, endMs]) => (endMs > Date.now() ? pattern : []))
+    return [...ends].flatMap(([origin, endMs]) => (endMs > Date.now() ? origin : []))
   }
 
   endpoints(): Iterable<string> {
@@ -75,7 +87,7 @@ export class Aliases {
   lines(): readonly AliasLine[] {
     const all = [...this.#ends].flatMap(([endpoint, targets]) =>
       [...targets].flatMap(([target, ends]) =>
-        [...ends].map(([pattern, endMs]): AliasLine => [endpoint, target, pattern, endMs]),
+        [...ends].map(([origin, endMs]): AliasLine => [endpoint, target, origin, endMs]),
       ),
     )
     return all.filter(([, , , endMs]) => endMs > Date.now())
@@ -88,10 +100,10 @@ function makeRoom(targets: Map<string, Ends>): boolean {
   const counts = new Map<string, number>()
   for (const [target, ends] of targets)
     if (endOf(ends) <= Date.now()) targets.delete(target)
-    else for (const pattern of ends.keys()) counts.set(pattern, (counts.get(pattern) ?? 0) + 1)
+    else for (const origin of ends.keys()) counts.set(origin, (counts.get(origin) ?? 0) + 1)
   if (targets.size < limits.targets) return true
   const ranked = [...targets].map(([target, ends]) => {
-    const weight = Math.min(...[...ends.keys()].map((pattern) => counts.get(pattern) ?? 0))
+    const weight = Math.max(...[...ends.keys()].map((origin) => counts.get(origin) ?? 0))
     return { target, weight, endMs: endOf(ends) }
   })
   ranked.sort((a, b) => b.weight - a.weight || a.endMs - b.endMs)

@@ -228,6 +228,7 @@ export function readAnswer(bytes: Buffer, query: Buffer): Answer | undefined {
 /** Returns the seconds for which an answer may be cached. A negative one needs an SOA record (RFC 2308 section 5). */
 export function lifetimeOf(answer: Answer, negativeS: number): number {
   const { records, answerCount, aliases, bytes } = answer
+  if (answer.isTruncated) return 0
   const shortestS = Math.min(...records.map(({ ttlS }) => ttlS))
   if (answer.rcode === rcodes.ok && answerCount > aliases.length) return shortestS
   const soa = records.slice(answerCount).find(({ type }) => type === types.soa)
@@ -285,7 +286,8 @@ export function buildResponse(query: DnsQuery, answer: Answer, size: number): Bu
   const answers = Math.min(kept.length, answer.answerCount)
   // The authority section is optional only in an unsigned, positive answer (RFC 2181 section 9, RFC 4035 section 3.1).
   const isPlain = !query.isDnssecOk && answer.addresses.length > 0
-  const isTruncated = kept.length < (isPlain ? answer.answerCount : answer.records.length)
+  const isTruncated =
+    answer.isTruncated || kept.length < (isPlain ? answer.answerCount : answer.records.length)
   const authentic = answer.bytes.readUInt16BE(2) & dns.AUTHENTIC_DATA
   const bits = answer.rcode | authentic | (isTruncated ? dns.TRUNCATED_RESPONSE : 0)
   const records = answer.bytes.subarray(query.head.length, kept.at(-1)?.end ?? 0)

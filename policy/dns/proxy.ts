@@ -134,7 +134,7 @@ export class DnsProxy implements Lookups {
           if (this.#clients.has(id) && !addresses.aliases.add(id, ...answer))
             this.#crowded.note(id, scope.clock.now())
         },
-        patternsOf: (id, name) => addresses.aliases.patternsOf(id, name),
+        originsOf: (id, name) => addresses.aliases.originsOf(id, name),
       },
       now: () => scope.clock.now(),
       localityOf: (address) => this.#upkeep.localityOf(address),

@@ -9,7 +9,6 @@ import {
   type Locality,
   mayOpen,
   patternsFor,
-  patternsIn,
   resolvesAnyName,
 } from '../../topology/policy/names.ts'
 import type { ResolvedAddresses } from './addresses.ts'
@@ -71,7 +70,7 @@ export interface ResolverDependencies {
     endpoint: string,
   ): ((transport: Transport) => Promise<readonly Server[]>) | undefined
   readonly addresses: Pick<ResolvedAddresses, 'add' | 'isAllowed'>
-  readonly aliases: Pick<Aliases, 'patternsOf'> & {
+  readonly aliases: Pick<Aliases, 'originsOf'> & {
     add(...answer: Parameters<Aliases['add']>): void
   }
   /** Returns whether an address has an open connection with an endpoint, or undefined if that is unknown. */
@@ -99,7 +98,7 @@ interface Request {
 /** A label that no zone has, so that only a wildcard record answers for it. */
 const unknownLabel = randomBytes(10).toString('hex')
 
-/** Stands for a DNS entry in the aliases of peers. No list has it, so their names resolve but open nothing. */
+/** The origin of the names of peers. No entry matches it, so their names resolve but open nothing. */
 const ofPeer = '.'
 
 /** The resolver of one endpoint. */
@@ -197,7 +196,7 @@ export class Resolver {
   /** Returns whether a query is the reverse lookup of an allowed peer or confirms one, if that is known. */
   async #isOfPeer({ name, type }: DnsQuery): Promise<boolean | undefined> {
     const { addresses, aliases, isConnected } = this.#dependencies
-    if (aliases.patternsOf(this.#endpoint, name).includes(ofPeer)) return true
+    if (aliases.originsOf(this.#endpoint, name).includes(ofPeer)) return true
     const address = type === types.ptr ? reversedAddress(name) : undefined
     if (address === undefined) return false
     if (addresses.isAllowed(this.#endpoint, address) || listsAddress(this.#policy, address))
@@ -299,8 +298,8 @@ export class Resolver {
   #patternsOf(name: string): readonly string[] {
     const own = patternsFor(this.#egress, name)
     const inherited = this.#dependencies.aliases
-      .patternsOf(this.#endpoint, name)
-      .filter((pattern) => patternsIn(this.#egress).has(pattern))
+      .originsOf(this.#endpoint, name)
+      .flatMap((origin) => patternsFor(this.#egress, origin))
     return inherited.length === 0 ? own : [...new Set([...own, ...inherited])]
   }
 
@@ -312,7 +311,10 @@ export class Resolver {
     isPrefetched = false,
   ): boolean | Promise<boolean> {
     const { addresses, aliases, localityOf } = this.#dependencies
-    if (!isPrefetched) aliases.add(this.#endpoint, patterns, answer.aliases)
+    if (!isPrefetched && patterns.length > 0 && answer.aliases.length > 0) {
+      const asked = [name, ...aliases.originsOf(this.#endpoint, name)]
+      aliases.add(this.#endpoint, patterns, answer.aliases, asked)
+    }
     if (answer.addresses.length === 0) return true
     const grants = answer.addresses.map(({ text: address, ttlS }) => {
       const opening = patterns.filter((pattern) => mayOpen(pattern, address, localityOf(address)))

@@ -300,7 +300,9 @@ class Exchange {
       attempt.hasResponded ||= answer !== undefined
       if (shortages.some((code) => hasCode(error, code))) attempt.shortage = error
       const isOwn = !this.#question.isRelayed
-      const isPartial = isOwn && answer?.isTruncated === true
+      // Some clients use the records that fit, also where TCP is blocked. The others ask again over TCP themselves.
+      const isUsable = this.#question.isAwaited && transport === 'udp' && !!answer?.answerCount
+      const isPartial = isOwn && answer?.isTruncated === true && !isUsable
       if (isPartial && transport === 'udp') return this.#send(attempt, 'tcp', hasEdns)
       if (isOwn && answer?.rcode === rcodes.formErr && hasEdns)
         return this.#send(attempt, transport, false)

@@ -56,7 +56,7 @@ test('a busy entry evicts only its own CNAME targets, and that is reported', (t)
     aliases.add('a', ['busy.test'], [{ text: `n${at}.example`, ttlS: 3_600 }]),
   )
   t.is(results.indexOf(false), aliasLimits.targets - 1)
-  t.deepEqual(aliases.patternsOf('a', 'quiet.example'), ['quiet.test'])
+  t.deepEqual(aliases.originsOf('a', 'quiet.example'), ['quiet.test'])
   t.true(aliases.lines().length <= aliasLimits.targets)
 })
 
@@ -162,8 +162,8 @@ test('the next agent knows the targets of CNAME records, until their endpoint is
     first.aliases.add(endpoint, ['www.test', '*.test'], [{ text: 'edge.example', ttlS: 3_600 }])
   first.forget('b')
   const { aliases } = open()
-  t.deepEqual(aliases.patternsOf('a', 'edge.example'), ['www.test', '*.test'])
-  t.deepEqual(aliases.patternsOf('b', 'edge.example'), [])
+  t.deepEqual(aliases.originsOf('a', 'edge.example'), ['www.test', '*.test'])
+  t.deepEqual(aliases.originsOf('b', 'edge.example'), [])
 })
 
 test('a lookup fails if all addresses have connections, but only for that container', async (t) => {

@@ -41,7 +41,6 @@ async function start(t: ExecutionContext, list: string, observes = false) {
   const opened: string[] = []
   const judged: JudgedQuery[] = []
   const late: string[] = []
-  const connected = new Map<string, boolean>()
   const confirmation: { result: true | Promise<boolean> } = { result: true }
   const add = (_endpoint: string, _name: string, grants: readonly Grant[]) => {
     opened.push(...grants.filter(({ groups }) => groups.length > 0).map(({ address }) => address))
@@ -56,7 +55,7 @@ async function start(t: ExecutionContext, list: string, observes = false) {
     judgeOfMember: () => undefined,
     upstreamOf: () => servers,
     addresses: { add, isAllowed: (_: string, address: string) => opened.includes(address) },
-    isConnected: async (_: string, address: string) => connected.get(address),
+    isConnected: async () => false,
     localityOf: (address: string) =>
       address === '44.9.9.9' ? ('host' as const) : ('remote' as const),
     report: (query: JudgedQuery) => void judged.push(query),
@@ -65,7 +64,7 @@ async function start(t: ExecutionContext, list: string, observes = false) {
   const resolver = new Resolver(world, 'e', { egress: parseList(list, 'egress'), observes }, 1500)
   const ask = async (name: string, type?: dns.RecordType) =>
     summarize((await resolver.respond(queryFor(name, type), 'udp')) ?? Buffer.alloc(0))
-  return { upstream, resolver, ask, opened, judged, late, confirmation, clock, connected }
+  return { upstream, resolver, ask, opened, judged, late, confirmation, clock, world }
 }
 
 test('a wildcard matches any depth, but neither its apex nor a longer label', async (t) => {
@@ -81,6 +80,33 @@ test('the target of a CNAME is allowed only after its alias has been resolved', 
   t.deepEqual((await ask('www.example.org')).addresses, ['44.1.0.3'])
   t.deepEqual((await ask('edge.example.net')).addresses, ['44.1.0.3'])
   t.deepEqual(opened, ['44.1.0.3', '44.1.0.3'])
+})
+
+test('the target of a CNAME stays allowed under any list that has its alias', async (t) => {
+  for (const first of ['www.example.org', '*.example.org']) {
+    const { ask, world, upstream } = await start(t, first)
+    upstream.ttlS = 3_600
+    await ask('www.example.org')
+    for (const [list, rcode] of [
+      ['www.example.org', 'NOERROR'],
+      ['*.example.org', 'NOERROR'],
+      ['mail.example.org', 'NXDOMAIN'],
+    ] as const) {
+      const next = new Resolver(world, 'e', { egress: parseList(list, 'egress') }, 1500)
+      const response = await next.respond(queryFor('edge.example.net'), 'udp')
+      t.is(response && summarize(response).rcode, rcode, `${first}, then ${list}`)
+    }
+  }
+})
+
+test('the records of a truncated answer are opened and returned, but not kept', async (t) => {
+  const { ask, upstream, opened } = await start(t, 'api.example.com')
+  upstream.ttlS = 3_600
+  upstream.tamper = (response, { transport }) =>
+    transport === 'tcp' ? [] : [{ ...response, flags: dns.TRUNCATED_RESPONSE }]
+  for (const _ of [1, 2])
+    t.like(await ask('api.example.com'), { addresses: ['44.1.0.1'], isTruncated: true })
+  t.deepEqual([opened[0], upstream.seen.length], ['44.1.0.1', 2])
 })
 
 test('an answer opens no local address, and a private one only for an exact name', async (t) => {

@@ -195,14 +195,16 @@ class StepGenerator {
   #traffic(site: Site): readonly Step[] {
     const dice = this.#dice
     const isHalfClosed = dice.oneIn(2)
+    const from = dice.of(origins)
     const choices: (() => readonly Step[])[] = [
       () => [this.#lookup(site)],
       () => [this.#lookup(site)],
       () => [this.#lookup(site), { kind: 'open', site, isHalfClosed }],
       () => [
         dice.of<Step>([
-          { kind: 'published', from: dice.of(origins) },
-          { kind: 'open-published', from: dice.of(origins), isHalfClosed },
+          { kind: 'published', from },
+          // The host's NAT ends this one after a minute, with or without a list. The bridge has Docker's proxy there.
+          { kind: 'open-published', from, isHalfClosed: isHalfClosed && from !== 'localhost' },
           { kind: 'open-neighbor', isHalfClosed },
         ]),
       ],
