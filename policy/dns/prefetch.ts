@@ -6,7 +6,7 @@ import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { entriesOf, type Policy } from '../../topology/policy/list.ts'
 import { checksAll, currentMeaning } from '../../topology/policy/name-check.ts'
-import { type Answer, type Transport, types } from './message.ts'
+import { type Answer, types } from './message.ts'
 
 /** The limits of these lookups. */
 export const limits = {
@@ -24,12 +24,7 @@ export const limits = {
 
 /** The dependencies of the lookups. */
 export interface PrefetchDependencies {
-  ask(
-    endpoint: string,
-    name: string,
-    type: number,
-    transport: Transport,
-  ): Promise<Answer | undefined>
+  ask(endpoint: string, name: string, type: number): Promise<Answer | undefined>
   /** Allows the addresses of an answer, and returns whether it has. */
   open(endpoint: string, name: string, answer: Answer): boolean | Promise<boolean>
   /** Returns the names whose addresses the previous agent has stored. */
@@ -124,8 +119,7 @@ export class Prefetcher {
     const { ask, open } = this.#dependencies
     question.dueMs = idle
     this.#inFlight++
-    // A network may block UDP, and the first query may precede the container's port.
-    const answer = await ask(endpoint, name, type, failures % 3 === 2 ? 'tcp' : 'udp')
+    const answer = await ask(endpoint, name, type)
     const isWanted = this.#questions.get(endpoint)?.includes(question) === true
     const isOpen =
       answer && isWanted && !this.#scope.signal.aborted && (await open(endpoint, name, answer))

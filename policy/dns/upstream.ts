@@ -30,6 +30,8 @@ export const limits = {
   /** The time for which the answer of a later server waits for an earlier one, and for one that has been silent. */
   orderMs: 3_000,
   silentMs: 200,
+  /** The time after which the agent's own question also goes over TCP, because a network may block UDP. */
+  tcpMs: 200,
   /** The number of questions in a row without any response after which a server counts as silent. */
   silences: 3,
   /** Docker's resolver waits 4 s for the proxy. */
@@ -273,6 +275,10 @@ class Exchange {
       if (attempt.state !== 'unasked') continue
       attempt.state = 'asked'
       this.#send(attempt, this.#question.transport, true)
+      if (!this.#question.isAwaited) {
+        const timer = setTimeout(() => this.#send(attempt, 'tcp', true, true), limits.tcpMs)
+        this.#closers.push(() => clearTimeout(timer))
+      }
       if (!attempt.isSilent) return
     }
   }
@@ -291,12 +297,15 @@ class Exchange {
       leftMs > limits.retryMs ? setTimeout(retry, limits.retryMs) : setTimeout(giveUp, leftMs)
   }
 
-  #send(attempt: Attempt, transport: Transport, hasEdns: boolean): void {
+  /** The failure of a spare query does not end its attempt. */
+  #send(attempt: Attempt, transport: Transport, hasEdns: boolean, isSpare = false): void {
+    if (this.#isOver || attempt.state !== 'asked') return
     const query = this.#question.build(randomInt(0x1_0000), hasEdns)
     let isReceived = false
     const receive: Receiver = (answer, error) => {
       if (this.#isOver || isReceived || attempt.state !== 'asked') return
       isReceived = true
+      if (isSpare && answer === undefined) return
       attempt.hasResponded ||= answer !== undefined
       if (shortages.some((code) => hasCode(error, code))) attempt.shortage = error
       const isOwn = !this.#question.isRelayed

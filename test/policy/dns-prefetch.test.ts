@@ -16,8 +16,8 @@ function start(t: ExecutionContext, known: readonly string[] = []) {
   const asked: string[] = []
   const server = { answer: (_endpoint: string) => Promise.resolve(empty) }
   const prefetcher = new Prefetcher(scopeOf(t, { clock }), {
-    ask: (endpoint, name, type, transport) => {
-      asked.push(`${endpoint} ${name} ${type} ${transport}`)
+    ask: (endpoint, name, type) => {
+      asked.push(`${endpoint} ${name} ${type}`)
       return server.answer(endpoint)
     },
     open: () => true,
@@ -37,9 +37,9 @@ test('only exact names of an enforced list are looked up, and those without a ch
 test('a name is looked up at the start, periodically, and soon after a denial', async (t) => {
   const { prefetcher, after } = start(t, ['stored.test'])
   prefetcher.follow('e', ['a.test', 'stored.test'], ['16.0.0.1'])
-  t.deepEqual(await after(1), ['e a.test 1 udp'])
+  t.deepEqual(await after(1), ['e a.test 1'])
   prefetcher.follow('e', ['a.test', 'b.test'], ['16.0.0.1'])
-  t.deepEqual(await after(1), ['e b.test 1 udp'])
+  t.deepEqual(await after(1), ['e b.test 1'])
   for (let left = 5; left > 0; left--) prefetcher.noteDenied('e')
   t.deepEqual(await after(limits.deniedMs - 100), [])
   t.is((await after(200)).length, 2)
@@ -49,7 +49,7 @@ test('a name is looked up at the start, periodically, and soon after a denial', 
   t.deepEqual(await after(2 * limits.refreshMs), [])
 })
 
-test('a failed lookup is repeated, also over TCP, and holds up no other container', async (t) => {
+test('a failed lookup is repeated, and holds up no other container', async (t) => {
   const { prefetcher, server, after } = start(t)
   server.answer = (endpoint) =>
     endpoint === 'stuck' ? new Promise(() => {}) : Promise.resolve(undefined)
@@ -57,7 +57,7 @@ test('a failed lookup is repeated, also over TCP, and holds up no other containe
   prefetcher.follow('stuck', many, ['16.0.0.1', 'fd00::1'])
   t.is((await after(1)).length, limits.perEndpoint)
   prefetcher.follow('e', ['a.test'], ['fd00::2'])
-  t.deepEqual(await after(3_100), ['e a.test 28 udp', 'e a.test 28 udp', 'e a.test 28 tcp'])
+  t.deepEqual(await after(3_100), ['e a.test 28', 'e a.test 28', 'e a.test 28'])
 })
 
 test('a reverse name stands for one whole address', (t) => {

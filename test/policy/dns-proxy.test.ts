@@ -279,6 +279,16 @@ test('a server that is only slow for some names answers the probe', async (t) =>
   t.false(upstream.isSilent)
 })
 
+test("the agent's own question also goes over TCP, and a slow server need not have that", async (t) => {
+  const { upstream, world } = await start(t, 'api.example.com')
+  const ask = () => world.upstreamOf().addressesOf('api.example.com', false)
+  upstream.tamper = (response, { transport }) => (transport === 'udp' ? [] : [response])
+  t.deepEqual(await ask(), ['44.1.0.1'])
+  upstream.tamper = (response, { transport }) => [transport === 'udp' ? response : Buffer.of(0)]
+  upstream.delayMs = 500
+  t.deepEqual(await ask(), ['44.1.0.1'])
+})
+
 test('a query goes upstream over TCP if its client has used TCP', async (t) => {
   const { resolver, upstream } = await start(t, 'api.example.com')
   for (const transport of ['tcp', 'udp'] as const)

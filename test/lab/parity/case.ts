@@ -215,9 +215,10 @@ class StepGenerator {
         () => [dice.of(reuses)],
         () => [dice.of(reuses)],
       )
-    // The agent can know an address without a lookup only if an exact entry always resolves to it.
+    // The agent can know an address without a lookup only if an exact entry always resolves to it, in full.
     const isExact = this.#list.some((entry) => entry.toLowerCase().startsWith(site.name))
-    if (isExact && !site.isRotating && !site.isLate && !this.#resolved.has(site))
+    const needsTcp = site.size > 20 && this.#settings.blocked === 'tcp'
+    if (isExact && !site.isRotating && !site.isLate && !needsTcp && !this.#resolved.has(site))
       return [{ kind: 'redirect', site }, this.#lookup(site)]
     return dice.of(choices)()
   }

@@ -471,7 +471,7 @@ if (isLong) {
   test.serial(
     'idle connections keep their flows after a lookup of an address nearby',
     async (t) => {
-      const app = await container('app', 'api.example.com:443/tcp 44.1.0.0/24:443')
+      const app = await container('app', '*.example.com:443/tcp 44.1.0.0/24:443')
       const flows = async () => (await engine.midonet('dpctl', 'dump-flows')).stdout
       // The connections must use the prepared flow of the subnet, which the lookup withdraws.
       await eventually(t, flows, /44\.0\.255\.255/)
@@ -489,7 +489,7 @@ if (isLong) {
   )
 
   test.serial('a container that gets the address of another inherits nothing', async (t) => {
-    const first = await container('first')
+    const first = await container('first', '*.example.com:443/tcp')
     await first.ask('api.example.com')
     t.true(await first.reaches('44.1.0.1'))
     await engine.mustDocker('restart', '-t', '0', 'first')
