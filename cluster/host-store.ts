@@ -17,6 +17,7 @@ export function openHostStore(
     ...etcdAccessOf(settings),
     ...(host !== undefined && {
       replicaDir: `${settings.stateDir}/replica`,
+      copyDir: `${settings.runDir}/store-copy`,
       currentEndpoints: followEndpoints(settings.stateDir, host),
     }),
     ...options,

@@ -11,11 +11,14 @@ export async function reconcileServicePort(
 ): Promise<void> {
   const { id } = binding
   if ((store.get(isWanted ? 'binding' : 'port', id) !== undefined) === isWanted) return
-  await store.transact((draft) => {
-    if (isWanted) {
-      draft.put('bridge', { id, adminUp: true })
-      draft.put('port', { id, kind: 'bridge', bridge: id, adminUp: true })
-      bindPort(draft, binding)
-    } else for (const kind of ['binding', 'port', 'bridge'] as const) draft.delete(kind, id)
-  })
+  await store.transact(
+    (draft) => {
+      if (isWanted) {
+        draft.put('bridge', { id, adminUp: true })
+        draft.put('port', { id, kind: 'bridge', bridge: id, adminUp: true })
+        bindPort(draft, binding)
+      } else for (const kind of ['binding', 'port', 'bridge'] as const) draft.delete(kind, id)
+    },
+    { isCleanup: !isWanted },
+  )
 }

@@ -326,11 +326,14 @@ export class GatewayReconciler {
     const hostState = { retained: this.#retained, foreign, linkLocal, postponed }
     if (!needsPlan(store, hostId, hostState, routers)) return false
     // The links are created first, because the datapath attaches them as soon as it sees their bindings.
-    for (const pair of missingUplinks(store, hostId, routers)) this.#interfaces.prepare(pair)
+    const missing = missingUplinks(store, hostId, routers)
+    for (const pair of missing) this.#interfaces.prepare(pair)
     // The store has the addresses of all uplinks except the retained ones.
     const retained = this.#retained.size > 0 ? links.addresses().map(({ cidr }) => cidr) : []
     const taken = [...linkLocal, ...retained.filter(isLinkLocalUse).map(toCidr)]
-    await store.transact((draft) => planUplinks(draft, hostId, taken, hostState, routers))
+    await store.transact((draft) => planUplinks(draft, hostId, taken, hostState, routers), {
+      isCleanup: missing.length === 0,
+    })
     return true
   }
 

@@ -20,8 +20,8 @@ export const storeProblems = {
   'store-certificate-unusable': ({ reason }: Failure) =>
     `the previous certificates for the store stay in use, because ${reason}`,
   'store-write-failed': ({ reason }: Failure) =>
-    `the store cannot be written (${reason}); free up space on its disk. Forwarding continues, and ` +
-    'changes are accepted again as soon as writes succeed',
+    `the store cannot be written (${reason}); free up space on its disk, or make it writable. Forwarding ` +
+    'continues, and changes are accepted again as soon as writes succeed',
   'store-lease-failed': ({ reason }: Failure) =>
     `this host cannot renew its lease in etcd (${reason}), so the other hosts consider it down; ` +
     'check the health of etcd and the network to it',
@@ -41,5 +41,5 @@ export const storeProblems = {
     'cluster free the space by themselves while all voters run. Forwarding continues',
   'replica-write-failed': ({ reason }: Failure) =>
     `the replica on disk cannot be written (${reason}); check the disk's space and speed. The agent continues from ` +
-    'memory, but cannot restart without etcd',
+    'memory, but a restart without etcd would use outdated data',
 } satisfies Catalog

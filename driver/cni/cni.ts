@@ -19,7 +19,7 @@ import type { Endpoint, Network } from '../../topology/model.ts'
 import { dnsProxyAddressFor } from '../../topology/policy/dns-proxy.ts'
 import { everyAddress, loopback6 } from '../../topology/published.ts'
 import { siblingsOf } from '../../topology/referrers.ts'
-import type { Revision } from '../../topology/store/store.ts'
+import { cleanup, type Revision } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import { type DriverContext, settle, unsettledMessage } from '../context.ts'
 import { within } from '../error.ts'
@@ -377,7 +377,7 @@ async function detach(context: DriverContext, id: string, keepsPorts = false): P
       : await context.store.transact((draft) => {
           if (keepsPorts) handOverPorts(draft, context.links, id)
           return removeAttachment(draft, id)
-        })
+        }, cleanup)
   // A failed ADD may have created the pair without storing the endpoint.
   const unstored = linkOf(context.store, { id, host: context.host })
   removeLinks(context, [...new Set([...value, unstored])])

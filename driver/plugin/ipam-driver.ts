@@ -6,7 +6,7 @@
 import { isAnySubnet, releaseAddress, releasePool, requestPool } from '../../topology/ipam.ts'
 import { lowestFree } from '../../topology/lowest-address.ts'
 import type { Pool } from '../../topology/model.ts'
-import type { Reader } from '../../topology/store/store.ts'
+import { cleanup, type Reader } from '../../topology/store/store.ts'
 import { addressId } from '../../topology/validate/pool.ts'
 import type { DriverContext } from '../context.ts'
 import { DriverError } from '../error.ts'
@@ -100,7 +100,7 @@ async function releasePoolCall({ store, host }: DriverContext, body: unknown): P
       if (draft.get('removedHost', host) !== undefined && !PoolID.startsWith(globalSpace)) return
       // A Swarm's addresses belong to whichever host was its leader.
       releasePool(draft, PoolID, PoolID.startsWith(globalSpace) ? undefined : host)
-    })
+    }, cleanup)
   return {}
 }
 
@@ -148,6 +148,6 @@ async function releaseAddressCall({ store, host }: DriverContext, body: unknown)
     const isGateway = draft.get('address', addressId(PoolID, Address))?.gateway === true
     if (isOfSwarm && isGateway && pool.references > 1) return
     releaseAddress(draft, PoolID, Address, host)
-  })
+  }, cleanup)
   return {}
 }

@@ -13,6 +13,7 @@ import type { Endpoint, Network } from '../../topology/model.ts'
 import { otherEndpointsOf } from '../../topology/policy/in-force.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { atStrictest } from '../../topology/policy/stored.ts'
+import { cleanup } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import { addsFilters, applyDecision, decide, isApplied, repairOf } from '../container/decide.ts'
 import { BypassError, checkInterfaces } from '../container/exposure.ts'
@@ -295,6 +296,7 @@ export function leaveCall(context: DriverContext, body: unknown): object {
     const canWait = endpoint.sandbox !== undefined && endpoint.publications.length === 0
     const unbinding = store
       .transact((draft) => leaveEndpoint(draft, EndpointID), {
+        ...cleanup,
         deferMs: canWait ? limits.nextCallMs : undefined,
       })
       .catch((error) => {

@@ -8,7 +8,7 @@ import { parseCidr6 } from '../../packet/address6.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { networkNameKey } from '../../topology/named-network.ts'
 import { referrers } from '../../topology/referrers.ts'
-import type { Draft } from '../../topology/store/store.ts'
+import { cleanup, type Draft } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import { type DriverContext, limits } from '../context.ts'
 import { DriverError } from '../error.ts'
@@ -157,7 +157,10 @@ export async function deleteNetworkCall(context: DriverContext, body: unknown): 
   const { NetworkID } = readRequest('DeleteNetwork', requests.networkRef, body)
   await context.locks.take(NetworkID, async () => {
     if (context.store.get('network', NetworkID) === undefined) return
-    const { value } = await context.store.transact((draft) => deleteNetwork(draft, NetworkID))
+    const { value } = await context.store.transact(
+      (draft) => deleteNetwork(draft, NetworkID),
+      cleanup,
+    )
     removeLinks(context, value)
   })
   return {}
@@ -300,6 +303,7 @@ async function deleteEndpointCall(context: DriverContext, body: unknown): Promis
     if (store.get('endpoint', EndpointID) === undefined) return undefined
     const deletion = store
       .transact((draft) => releaseEndpoint(draft, EndpointID), {
+        ...cleanup,
         deferMs: isDeferred ? limits.nextCallMs : undefined,
       })
       .then(({ value }) => void removeLinksLater(context, EndpointID, value))

@@ -9,7 +9,7 @@ import type { Endpoint, PortMapping } from '../../topology/model.ts'
 import { everyAddress, everyIpv4 } from '../../topology/published.ts'
 import { publisherMark } from '../../topology/references.ts'
 import { marked } from '../../topology/referrers.ts'
-import type { Change, Revision } from '../../topology/store/store.ts'
+import { type Change, cleanup, type Revision } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import type { DriverState } from '../context.ts'
 import { type DriverContext, settle } from '../context.ts'
@@ -155,7 +155,7 @@ export async function revokeCall(context: DriverContext, body: unknown): Promise
 async function withdraw(context: DriverContext, id: string): Promise<Revision | undefined> {
   const { store } = context
   if (!store.get('endpoint', id)?.publications.length) return undefined
-  const { revision } = await store.transact((draft) => publish(draft, id, []))
+  const { revision } = await store.transact((draft) => publish(draft, id, []), cleanup)
   // The port's next user may bind it as soon as Docker receives the response.
   await releaseUnusedPorts(context)
   return revision

@@ -15,7 +15,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onLinks, type Source } from '../../runtime/trigger.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { referrers } from '../../topology/referrers.ts'
-import type { Draft } from '../../topology/store/store.ts'
+import { cleanup, type Draft } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import { removeAttachment, removeNetwork } from '../cni/network.ts'
 import type { Containers } from '../container/containers.ts'
@@ -394,7 +394,7 @@ async function remove({ store, links }: DriverState, { kind, id }: Finding): Pro
     case 'network':
     case 'pool':
     case 'address': {
-      const { value } = await store.transact((draft) => removeObject(draft, kind, id))
+      const { value } = await store.transact((draft) => removeObject(draft, kind, id), cleanup)
       for (const name of value) links.remove(name)
     }
   }

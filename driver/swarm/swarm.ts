@@ -12,6 +12,7 @@
 import type { Links } from '../../datapath/link.ts'
 import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
+import { cleanup } from '../../topology/store/store.ts'
 import { errorMessage, reportedElsewhere } from '../../values/error.ts'
 import type { DriverContext } from '../context.ts'
 import { deleteEndpoint } from '../model/endpoint/endpoint.ts'
@@ -110,7 +111,7 @@ async function deleteCall(context: DriverContext, body: unknown): Promise<object
       const links = local.flatMap(({ id }) => deleteEndpoint(draft, id))
       const freed = draft.get('network', NetworkID)?.freed === true
       return freed ? [...links, ...freeNetwork(draft, NetworkID)] : links
-    })
+    }, cleanup)
     removeLinks(context, value)
   })
   return {}
@@ -127,7 +128,10 @@ async function freeCall(context: DriverContext, body: unknown): Promise<object> 
   const { NetworkID } = readRequest('FreeNetwork', requests.networkRef, body)
   await context.locks.take(NetworkID, async () => {
     if (context.store.get('network', NetworkID) === undefined) return
-    const { value } = await context.store.transact((draft) => freeNetwork(draft, NetworkID))
+    const { value } = await context.store.transact(
+      (draft) => freeNetwork(draft, NetworkID),
+      cleanup,
+    )
     removeLinks(context, value)
   })
   return {}

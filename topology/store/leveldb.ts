@@ -10,14 +10,17 @@
  * Each write is one synchronous batch that includes the metadata, so a crash leaves only complete
  * transactions. After a failed write the disk's content is unknown, so it is rewritten from memory as soon as
  * possible.
+ *
+ * LevelDB writes when it opens. On a full or read-only disk, the objects are therefore read from a temporary copy,
+ * and the store starts as it would continue after a failed write.
  */
 
 import { existsSync } from 'node:fs'
-import { mkdir, writeFile } from 'node:fs/promises'
+import { cp, mkdir, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { ClassicLevel } from 'classic-level'
 import { storeMigration } from '../../migrations/store.ts'
-import { errorMessage } from '../../values/error.ts'
+import { errorMessage, hasCode } from '../../values/error.ts'
 import { fieldsOf } from '../../values/fields.ts'
 import { StoreError } from '../error.ts'
 import { type Kind, kinds } from '../model.ts'
@@ -55,10 +58,10 @@ interface Meta {
 /** A change, optionally with its value already serialized. */
 export type Written = Change & { readonly text?: string | undefined }
 
-/** Opens or creates the store in `dir`. Only one process can have it open. */
-export async function openLevelDbStore(dir: string): Promise<Store> {
-  const { journal, snapshot } = await openJournal(dir)
-  return new ReplicaStore(journal, snapshot)
+/** Opens or creates the store in `dir`. Only one process can have it open. `copyDir` is the place for the copy. */
+export async function openLevelDbStore(dir: string, copyDir?: string): Promise<Store> {
+  const { journal, snapshot, failure } = await openJournal(dir, copyDir)
+  return new ReplicaStore(journal, snapshot, failure)
 }
 
 /** The local copy of etcd's content, which lets a host start without etcd. */
@@ -66,6 +69,8 @@ export interface LevelReplica {
   readonly snapshot: Snapshot
   /** The origin of the last write, or undefined for a new replica. */
   readonly origin: string | undefined
+  /** The reason why the disk needs a `rewrite` before the first `write`. */
+  readonly failure?: unknown
   write(revision: Revision, changes: readonly Written[], origin: string): Promise<void>
   /** Rewrites the disk from memory. `now` is called once the disk is writable. */
   rewrite(now: () => State): Promise<void>
@@ -73,43 +78,66 @@ export interface LevelReplica {
 }
 
 /** Opens or creates the replica in `dir`. @throws StoreError */
-export async function openLevelReplica(dir: string): Promise<LevelReplica> {
-  const { journal, snapshot, origin } = await openJournal(dir)
-  return replicaOf(journal, snapshot, origin)
+export async function openLevelReplica(dir: string, copyDir?: string): Promise<LevelReplica> {
+  return replicaOf(await openJournal(dir, copyDir))
 }
 
 /** Returns an empty replica for a directory that cannot be opened yet. `rewrite` tries to open it again. */
-export function unopenedReplica(dir: string): LevelReplica {
+export function unopenedReplica(dir: string, failure: unknown): LevelReplica {
   const snapshot = { revision: 0, objects: new Objects() }
-  return replicaOf(new LevelJournal(dir), snapshot, undefined)
+  return replicaOf({ journal: new LevelJournal(dir), snapshot, origin: undefined, failure })
 }
 
-function replicaOf(
-  journal: LevelJournal,
-  snapshot: Snapshot,
-  origin: string | undefined,
-): LevelReplica {
+function replicaOf({ journal, ...content }: OpenedJournal): LevelReplica {
   return {
-    snapshot,
-    origin,
+    ...content,
     write: (revision, changes, at) => journal.write(revision, changes, at),
     rewrite: (now) => journal.rewrite(now),
     close: () => journal.close(),
   }
 }
 
-async function openJournal(dir: string) {
-  const level = await openLevel(dir)
+type Content = Pick<LevelReplica, 'snapshot' | 'origin'>
+
+interface OpenedJournal extends Content, Pick<LevelReplica, 'failure'> {
+  readonly journal: LevelJournal
+}
+
+async function openJournal(dir: string, copyDir: string | undefined): Promise<OpenedJournal> {
+  let level: Level
   try {
-    const digest = new Digest()
-    const { isMigrated, ...snapshot } = await load(level, dir, digest)
-    const journal = new LevelJournal(dir, { level, digest })
-    const origin = await level.get(originKey)
-    if (isMigrated) await journal.overwrite(() => ({ ...snapshot, origin }))
-    return { journal, snapshot, origin }
+    level = await openLevel(dir)
   } catch (error) {
+    const hasContent = hasCode(error, 'OPEN_FAILED') && existsSync(join(dir, 'CURRENT'))
+    if (copyDir === undefined || !hasContent) throw error
+    const { snapshot, origin } = await loadCopy(dir, copyDir).catch((ofCopy: unknown) => {
+      throw hasCode(ofCopy, 'CORRUPT', 'FORMAT') ? ofCopy : error
+    })
+    return { journal: new LevelJournal(dir), snapshot, origin, failure: diskErrorOf(error) }
+  }
+  const { snapshot, origin, digest, isMigrated } = await load(level, dir).catch(async (error) => {
     await level.close()
     throw error
+  })
+  const journal = new LevelJournal(dir, { level, digest })
+  try {
+    if (isMigrated) await journal.overwrite(() => ({ ...snapshot, origin }))
+    return { journal, snapshot, origin }
+  } catch (failure) {
+    return { journal, snapshot, origin, failure }
+  }
+}
+
+async function loadCopy(dir: string, copyDir: string): Promise<Loaded> {
+  const remove = () => rm(copyDir, { recursive: true, force: true })
+  await remove()
+  try {
+    await mkdir(copyDir, { mode: 0o700 })
+    await cp(dir, copyDir, { recursive: true, dereference: true })
+    const level = await openLevel(dir, copyDir)
+    return await load(level, dir).finally(() => level.close())
+  } finally {
+    await remove()
   }
 }
 
@@ -127,12 +155,11 @@ class LevelJournal implements Journal {
   readonly #dir: string
   /** Undefined while the directory cannot be opened. */
   #opened: Opened | undefined
-  #isMarked: boolean
+  #isMarked = false
 
   constructor(dir: string, opened?: Opened) {
     this.#dir = dir
     this.#opened = opened
-    this.#isMarked = existsSync(join(dir, markName))
   }
 
   /** A replica (with `origin`) also stores ephemeral objects, and does not sync, so a crash may lose writes. */
@@ -156,7 +183,11 @@ class LevelJournal implements Journal {
 
   async rewrite(now: () => State): Promise<void> {
     await this.close()
-    this.#opened = { level: await openLevel(this.#dir), digest: new Digest() }
+    const level = await openLevel(this.#dir).catch((error: unknown) => {
+      throw diskErrorOf(error)
+    })
+    this.#opened = { level, digest: new Digest() }
+    this.#isMarked = false
     await this.overwrite(now)
   }
 
@@ -198,7 +229,8 @@ class LevelJournal implements Journal {
     if (origin !== undefined) batch.put(originKey, origin)
     await batch.write({ sync: origin === undefined })
     if (this.#isMarked) return
-    await writeFile(join(this.#dir, markName), 'this folder holds a store\n')
+    const mark = join(this.#dir, markName)
+    if (!existsSync(mark)) await writeFile(mark, 'this folder holds a store\n')
     this.#isMarked = true
   }
 }
@@ -208,11 +240,12 @@ export function objectKey(kind: Kind, id: string): string {
   return `${objectPrefix}${kind}/${id}`
 }
 
-async function openLevel(dir: string): Promise<Level> {
+/** Opens the files of the store `dir`, which are in `path`. */
+async function openLevel(dir: string, path = dir): Promise<Level> {
   try {
     // On a read-only disk, a recursive mkdir fails with ENOENT. A plain mkdir reports the real cause.
-    await mkdir(dir, { recursive: true, mode: 0o700 }).catch(() => mkdir(dir, { mode: 0o700 }))
-    const level: Level = new ClassicLevel(dir, buffers)
+    await mkdir(path, { recursive: true, mode: 0o700 }).catch(() => mkdir(path, { mode: 0o700 }))
+    const level: Level = new ClassicLevel(path, buffers)
     await level.open()
     return level
   } catch (error) {
@@ -220,9 +253,14 @@ async function openLevel(dir: string): Promise<Level> {
   }
 }
 
-/** Converts a failure to open LevelDB, whose reason is in the error's cause. */
+/** Returns the innermost cause, which has the system's message. */
+function diskErrorOf(error: unknown): unknown {
+  return error instanceof Error && error.cause instanceof Error ? diskErrorOf(error.cause) : error
+}
+
+/** Converts a failure to open LevelDB. */
 function openError(dir: string, error: unknown): StoreError {
-  const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error
+  const cause = diskErrorOf(error)
   const code = cause instanceof Error && 'code' in cause ? cause.code : undefined
   const reason = errorMessage(cause)
   // The folder exists, so a missing file is one that the store's other files refer to.
@@ -254,12 +292,14 @@ function corrupt(dir: string, what: string, cause?: unknown): StoreError {
   return new StoreError('CORRUPT', message, { cause })
 }
 
-async function load(
-  level: Level,
-  dir: string,
-  digest: Digest,
-): Promise<Snapshot & { readonly isMigrated: boolean }> {
+interface Loaded extends Content {
+  readonly digest: Digest
+  readonly isMigrated: boolean
+}
+
+async function load(level: Level, dir: string): Promise<Loaded> {
   const objects = new Objects()
+  const digest = new Digest()
   const meta = new Map(await level.iterator({ lt: objectPrefix }).all())
   checkFormat(dir, meta)
   const stored: Stored[] = []
@@ -269,7 +309,7 @@ async function load(
   }
   if (meta.size === 0 && stored.length === 0) {
     if (existsSync(join(dir, markName))) throw corrupt(dir, 'none of its contents can be read')
-    return { revision: 0, objects, isMigrated: false }
+    return { snapshot: { revision: 0, objects }, origin: undefined, digest, isMigrated: false }
   }
   const migrate = storeMigration(() =>
     stored.flatMap(({ kind, value }) => (kind === 'rule' ? [value] : [])),
@@ -292,7 +332,7 @@ async function load(
   if (meta.get(digestKey) !== digest.text) {
     throw corrupt(dir, `its objects do not match revision ${revision}`)
   }
-  return { revision, objects, isMigrated }
+  return { snapshot: { revision, objects }, origin: meta.get(originKey), digest, isMigrated }
 }
 
 /** @throws StoreError */

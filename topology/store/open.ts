@@ -11,7 +11,7 @@ export async function openStore(url: string, options: EtcdSettings = {}): Promis
   switch (scheme) {
     case 'leveldb:': {
       const dir = url.slice(scheme.length)
-      if (dir !== '') return openLevelDbStore(dir)
+      if (dir !== '') return openLevelDbStore(dir, options.copyDir)
       throw new StoreError('UNSUPPORTED', `${url}: specify the folder, as in leveldb:<folder>`)
     }
     case 'memory:':

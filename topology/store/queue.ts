@@ -44,7 +44,7 @@ export class TransactionQueue {
   /** See `Store.transact`. */
   transact<T>(
     work: (draft: Draft) => T,
-    { deferMs, waitMs }: TransactSettings = {},
+    { deferMs, waitMs, isCleanup }: TransactSettings = {},
   ): Promise<{ readonly value: T; readonly revision: Revision }> {
     return new Promise((resolve, reject) => {
       let outcome: { readonly value: T } | undefined
@@ -58,6 +58,7 @@ export class TransactionQueue {
         },
         reject,
         waitMs,
+        isCleanup,
       }
       this.#enqueue(job, deferMs)
     })

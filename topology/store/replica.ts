@@ -5,13 +5,15 @@
  *                          └────── all waiting jobs in one write ─────┘
  *
  * A transaction sees the earlier transactions of its group before they are durable. Readers and watchers see
- * only durable transactions.
+ * only durable transactions. The exception is an unwritable journal: cleanups and changes of ephemeral objects are
+ * then applied in memory, and the rewrite of the journal stores them before any other change is accepted.
  */
 
 import type { Problem } from '../../problems/index.ts'
 import { errorMessage } from '../../values/error.ts'
 import { StoreError } from '../error.ts'
 import type { Kind, ObjectOf } from '../model.ts'
+import { isEphemeral } from '../schema/host.ts'
 import type { Objects } from './objects.ts'
 import { TransactionQueue } from './queue.ts'
 import type {
@@ -56,7 +58,8 @@ export class ReplicaStore implements Store {
   #timer: NodeJS.Timeout | undefined
   #rewriting: Promise<void> | undefined
 
-  constructor(journal: Journal, { revision, objects }: Snapshot) {
+  /** `failure` is the reason why the journal needs a rewrite from the start. */
+  constructor(journal: Journal, { revision, objects }: Snapshot, failure?: unknown) {
     this.#journal = journal
     this.#revision = revision
     this.#objects = objects
@@ -65,11 +68,9 @@ export class ReplicaStore implements Store {
       get revision() {
         return store.#revision
       },
-      get failure() {
-        return store.#failure
-      },
       commit: (jobs) => this.#commitGroup(jobs),
     })
+    if (failure !== undefined) this.#fail(failure)
   }
 
   get revision(): Revision {
@@ -113,6 +114,7 @@ export class ReplicaStore implements Store {
       await this.#queue.close()
       clearTimeout(this.#timer)
       await this.#rewriting
+      if (this.#failure !== undefined) await this.#rewrite()
       this.#watchers.clear()
       await this.#journal.close()
     })()
@@ -120,32 +122,44 @@ export class ReplicaStore implements Store {
   }
 
   async #commitGroup(jobs: readonly Job[]): Promise<void> {
+    // A rewrite that has already read the objects would miss a change in memory.
+    if (this.#failure !== undefined) await this.#rewriting
+    for (const job of this.#failure === undefined ? await this.#write(jobs) : jobs)
+      this.#commitInMemory(job)
+  }
+
+  /** Commits a group durably. Returns the jobs that are still open, because the write has failed. */
+  async #write(jobs: readonly Job[]): Promise<readonly Job[]> {
     const { staged: ran, changes } = stageJobs(this.#objects, jobs)
     for (const { job, failure } of ran) if (failure !== undefined) job.reject(failure.reason)
     const staged = ran.filter(({ failure }) => failure === undefined)
     try {
       const commits = staged.filter((transaction) => transaction.changes.length > 0).length
-      if (commits > 0) await this.#write(this.#revision + commits, changes)
-    } catch (error) {
-      for (const { job } of staged) job.reject(error)
-      return
+      if (commits > 0) await this.#journal.write(this.#revision + commits, changes)
+    } catch (cause) {
+      this.#fail(cause)
+      return staged.map(({ job }) => job)
     }
     for (const transaction of staged) this.#publish(transaction)
+    return []
   }
 
-  /** Writes a commit. After a failure the disk's content is unknown, so writes fail until it is rewritten. */
-  async #write(revision: Revision, changes: readonly Change[]): Promise<void> {
-    if (this.#failure !== undefined) throw this.#failure
+  /** Runs a job alone, because it must not see the changes of one that is rejected. */
+  #commitInMemory(job: Job): void {
     try {
-      await this.#journal.write(revision, changes)
-    } catch (cause) {
-      this.#failure = notWritten(cause)
-      this.#scheduleRewrite()
-      throw this.#failure
+      const changes = stageAlone(this.#objects, job.run)
+      if (job.isCleanup || changes.every(({ kind }) => isEphemeral(kind)))
+        this.#publish({ job, changes })
+      else job.reject(this.#failure)
+    } catch (error) {
+      job.reject(error)
     }
   }
 
-  #scheduleRewrite(): void {
+  /** After a failure the disk's content is unknown, so nothing is written until it is rewritten. */
+  #fail(cause: unknown): void {
+    const problem = { code: 'store-write-failed', reason: errorMessage(cause) } as const
+    this.#failure = new StoreError('WRITE_FAILED', problem, { cause })
     if (this.#closed !== undefined) return
     this.#timer = setTimeout(() => {
       this.#rewriting = this.#rewrite()
@@ -158,12 +172,11 @@ export class ReplicaStore implements Store {
       await this.#journal.rewrite(() => ({ revision: this.#revision, objects: this.#objects }))
       this.#failure = undefined
     } catch (cause) {
-      this.#failure = notWritten(cause)
-      this.#scheduleRewrite()
+      this.#fail(cause)
     }
   }
 
-  #publish({ job, changes }: Staged): void {
+  #publish({ job, changes }: Pick<Staged, 'job' | 'changes'>): void {
     if (changes.length > 0) {
       this.#revision += 1
       this.#objects.apply(changes)
@@ -171,9 +184,4 @@ export class ReplicaStore implements Store {
     }
     job.resolve()
   }
-}
-
-function notWritten(cause: unknown): StoreError {
-  const reason = errorMessage(cause)
-  return new StoreError('WRITE_FAILED', { code: 'store-write-failed', reason }, { cause })
 }

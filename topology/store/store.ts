@@ -71,7 +71,15 @@ export interface TransactSettings {
    * failing early. Later transactions may overtake it in the meantime.
    */
   readonly waitMs?: number | undefined
+  /**
+   * Set if the transaction only follows the removal of a container or network, so that the agent would repeat it after
+   * a crash. The embedded engine accepts it without a writable disk, and it is then not durable until there is one.
+   */
+  readonly isCleanup?: boolean | undefined
 }
+
+/** The options of a transaction that follows the removal of a container or network. */
+export const cleanup: TransactSettings = { isCleanup: true }
 
 /** A transactional store of topology objects. */
 export interface Store extends Reader {

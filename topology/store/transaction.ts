@@ -12,6 +12,8 @@ export interface Job {
   readonly reject: (reason: unknown) => void
   /** How long the job waits for its outcome, if that differs from the engine's default. */
   readonly waitMs?: number | undefined
+  /** See `TransactSettings`. */
+  readonly isCleanup?: boolean | undefined
 }
 
 /** A transaction that has run, with its changes or its error. */

@@ -14,6 +14,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/agent/console'], shards: ['features'], needs: ['console-packages'] },
   { files: ['system/agent/console-map'], shards: ['features'], needs: ['console-packages'] },
   { files: ['system/agent/environment'], shards: ['features'] },
+  { files: ['system/agent/full-disk'], shards: ['faults'] },
   { files: ['system/agent/nomad'], shards: ['versions'], needs: ['conda-nomad'] },
   { files: ['system/agent/podman'], shards: ['versions'], needs: ['podman-trixie'] },
   {

@@ -1,8 +1,6 @@
 /** A disk that fills up under the store or an etcd replica, and later has free space again. */
 
-import { spawnSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, rmSync, statfsSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { cpSync, existsSync, mkdirSync, truncateSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
@@ -10,44 +8,18 @@ import { formatProblem } from '../../../problems/index.ts'
 import { openReplicaFile } from '../../../topology/store/etcd/replica.ts'
 import { openLevelDbStore } from '../../../topology/store/leveldb.ts'
 import { Objects } from '../../../topology/store/objects.ts'
-import type { Change, Reader } from '../../../topology/store/store.ts'
+import { type Change, cleanup, type Reader } from '../../../topology/store/store.ts'
+import { Disk } from '../../lab/disk.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-/** A dedicated 6 MB file system. */
-class Disk {
-  readonly dir = mkdtempSync(join(tmpdir(), 'midonet-disk-'))
-
-  constructor(t: ExecutionContext) {
-    this.#mount('-t', 'tmpfs', '-o', 'size=6m', 'tmpfs', this.dir)
-    t.teardown(() => {
-      spawnSync('umount', ['-l', this.dir])
-      rmSync(this.dir, { recursive: true, force: true })
-    })
-  }
-
-  /** Fills the disk except for `left` bytes, in whole pages. */
-  fill(left: number): void {
-    const { bavail, bsize } = statfsSync(this.dir)
-    writeFileSync(join(this.dir, 'ballast'), Buffer.alloc(Math.max(0, bavail * bsize - left)))
-  }
-
-  get freeBlocks(): number {
-    return statfsSync(this.dir).bavail
-  }
-
-  free(): void {
-    rmSync(join(this.dir, 'ballast'), { force: true })
-  }
-
-  readOnly(): void {
-    this.#mount('-o', 'remount,ro', this.dir)
-  }
-
-  #mount(...words: readonly string[]): void {
-    const { status, stderr } = spawnSync('mount', words, { encoding: 'utf8' })
-    if (status !== 0) throw new RangeError(stderr)
-  }
+function openDisk(t: ExecutionContext): Disk {
+  const disk = new Disk()
+  t.teardown(() => disk.close())
+  return disk
 }
+
+/** Returns a place for the temporary copy, on another disk. */
+const copyDirOf = (t: ExecutionContext) => join(openDisk(t).dir, 'copy')
 
 const group = (n: number) => ({
   id: `g${n % 7}`,
@@ -57,7 +29,7 @@ const group = (n: number) => ({
 const dump = (reader: Reader) => JSON.stringify(reader.list('addressGroup'))
 
 test.serial('a store reports a full disk and recovers by itself', async (t) => {
-  const disk = new Disk(t)
+  const disk = openDisk(t)
   const dir = join(disk.dir, 'store')
   let store = await openLevelDbStore(dir)
   t.teardown(() => store.close())
@@ -95,7 +67,7 @@ test.serial('a store reports a full disk and recovers by itself', async (t) => {
 })
 
 test.serial('a replica is complete again after its disk was temporarily full', async (t) => {
-  const disk = new Disk(t)
+  const disk = openDisk(t)
   const dir = join(disk.dir, 'replica')
   const { file, snapshot } = await openReplicaFile(dir)
   const { objects } = snapshot
@@ -131,18 +103,102 @@ test.serial('a replica is complete again after its disk was temporarily full', a
   await again.file.close()
 })
 
-test.serial('a disk that is read-only at startup is reported', async (t) => {
-  const disk = new Disk(t)
+test.serial('a read-only disk without a readable store is reported', async (t) => {
+  const disk = openDisk(t)
   const [store, replica] = [join(disk.dir, 'store'), join(disk.dir, 'replica')]
   await (await openLevelDbStore(store)).close()
   mkdirSync(replica)
   disk.readOnly()
   const message = /cannot be opened: .*read-only.*MIDONET_STATE_DIR/i
   await t.throwsAsync(openLevelDbStore(store), { code: 'OPEN_FAILED', message })
-  await t.throwsAsync(openLevelDbStore(join(disk.dir, 'new')), { code: 'OPEN_FAILED', message })
+  const failure = { code: 'OPEN_FAILED', message }
+  await t.throwsAsync(openLevelDbStore(join(disk.dir, 'new'), copyDirOf(t)), failure)
+  await t.throwsAsync(openLevelDbStore(store, join(disk.dir, 'copy')), failure)
   // With etcd, the agent can run without a replica.
   const { file, snapshot } = await openReplicaFile(replica)
   t.regex(file.problem ? formatProblem(file.problem) : '', /read-only.*continues from memory/i)
   t.deepEqual(snapshot.objects, new Objects())
   await file.close()
+})
+
+const faults: Readonly<Record<string, (disk: Disk) => void>> = {
+  full: (disk) => disk.fill(0),
+  'nearly full': (disk) => disk.fill(8_192),
+  'read-only': (disk) => disk.readOnly(),
+}
+
+/** Creates a store whose last commits are only in LevelDB's log, and returns its content. */
+async function createStore(dir: string): Promise<string> {
+  const store = await openLevelDbStore(dir)
+  for (let n = 0; n < 20; n++) await store.transact((draft) => draft.put('addressGroup', group(n)))
+  await store.close()
+  return dump(store)
+}
+
+for (const [fault, apply] of Object.entries(faults)) {
+  test.serial(`a store opens on a ${fault} disk, and accepts only cleanups`, async (t) => {
+    const disk = openDisk(t)
+    const [dir, copyDir] = [join(disk.dir, 'store'), copyDirOf(t)]
+    const before = await createStore(dir)
+    apply(disk)
+    let store = await openLevelDbStore(dir, copyDir)
+    t.teardown(() => store.close())
+    t.is(dump(store), before)
+    t.false(existsSync(copyDir))
+    t.is(store.problem?.code, 'store-write-failed')
+    const remove = (id: string, settings = {}) =>
+      store.transact((draft) => draft.delete('addressGroup', id), settings)
+    const [refused, cleaned] = [remove('g0'), remove('g1', cleanup)]
+    const message = fault === 'read-only' ? /read-only file system/i : /no space left/i
+    await t.throwsAsync(refused, { code: 'WRITE_FAILED', message })
+    await cleaned
+    const ids = (reader: Reader) => reader.list('addressGroup').map(({ id }) => id)
+    t.deepEqual(ids(store), ['g0', 'g2', 'g3', 'g4', 'g5', 'g6'])
+
+    // A crash leaves the files as they are now.
+    await store.close()
+    store = await openLevelDbStore(dir, copyDir)
+    t.is(dump(store), before)
+
+    await remove('g2', cleanup)
+    disk.free()
+    await eventually(t, () => store.problem, undefined)
+    await remove('g3')
+    const crashed = copyDirOf(t)
+    cpSync(dir, crashed, { recursive: true })
+    const next = await openLevelDbStore(crashed)
+    t.deepEqual(ids(next), ['g0', 'g1', 'g4', 'g5', 'g6'])
+    await next.close()
+  })
+
+  test.serial(`a replica opens on a ${fault} disk, and is written later`, async (t) => {
+    const disk = openDisk(t)
+    const dir = join(disk.dir, 'replica')
+    const origin = { cluster: 'c1', revision: 7 }
+    const first = await openReplicaFile(dir)
+    const changes = [0, 1, 2, 3, 4, 5].map(
+      (n): Change => ({ kind: 'addressGroup', id: `g${n}`, value: group(n), before: undefined }),
+    )
+    first.snapshot.objects.apply(changes)
+    first.file.write(3, changes, origin)
+    await first.file.close()
+    apply(disk)
+    const second = await openReplicaFile(dir, copyDirOf(t))
+    t.teardown(() => second.file.close())
+    t.deepEqual(second.origin, origin)
+    t.is(dump(second.snapshot.objects), dump(first.snapshot.objects))
+    t.is(second.file.problem?.code, 'replica-write-failed')
+    disk.free()
+    await eventually(t, () => second.file.problem, undefined)
+  })
+}
+
+test.serial('a damaged store on a read-only disk does not count as empty', async (t) => {
+  const disk = openDisk(t)
+  const dir = join(disk.dir, 'store')
+  await createStore(dir)
+  truncateSync(join(dir, '000003.log'))
+  disk.readOnly()
+  const message = new RegExp(`the store ${dir} is damaged`)
+  await t.throwsAsync(openLevelDbStore(dir, copyDirOf(t)), { code: 'CORRUPT', message })
 })

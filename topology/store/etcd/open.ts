@@ -13,6 +13,8 @@ export interface EtcdSettings extends Omit<EtcdAccess, 'endpoints'> {
   readonly host?: string | undefined
   /** The replica's directory. Without a replica, the store cannot start while etcd is unreachable. */
   readonly replicaDir?: string | undefined
+  /** The place for a temporary copy, from which the replica or an embedded store is read if its disk is unwritable. */
+  readonly copyDir?: string | undefined
   /** The guard that pauses mass deletions from etcd. */
   readonly deletionGuard?: DeletionGuard | undefined
   /** Adds the host's objects to an etcd that was restored. Without it, they are lost. */
@@ -27,7 +29,7 @@ const limits = { withReplicaMs: 2_500, withoutMs: 10_000 } as const
 /** Opens the store. @throws StoreError UNREACHABLE without etcd and replica, UNSUPPORTED for an invalid URL */
 export async function openEtcdStore(url: string, options: EtcdSettings = {}): Promise<EtcdStore> {
   const client = new EtcdClient({ ...options, endpoints: endpointsOf(url) })
-  const { file, snapshot, origin } = await openReplicaFile(options.replicaDir)
+  const { file, snapshot, origin } = await openReplicaFile(options.replicaDir, options.copyDir)
   const host = options.host ?? randomUUID()
   const lease = new Lease(client, host, options.leaseMs)
   const { objects, revision } = snapshot

@@ -5,7 +5,7 @@
 
 import { rename, rm } from 'node:fs/promises'
 import { formatProblem, type Problem } from '../../../problems/index.ts'
-import { errorMessage } from '../../../values/error.ts'
+import { errorMessage, hasCode } from '../../../values/error.ts'
 import { StoreError } from '../../error.ts'
 import {
   type LevelReplica,
@@ -159,41 +159,50 @@ export interface OpenedReplica {
   readonly origin: Origin | undefined
 }
 
-/** Error texts of LevelDB and the system that indicate an unwritable disk rather than a damaged replica. */
-const unwritable = /no space|quota|read-only|permission denied|ENOSPC|EDQUOT|EROFS|EACCES/i
+/** Returns whether an error of LevelDB or the system indicates an unwritable disk rather than a damaged replica. */
+function isUnwritable(error: unknown): boolean {
+  const texts = /no space|quota|read-only|permission denied|ENOSPC|EDQUOT|EROFS|EACCES/i
+  return texts.test(errorMessage(error))
+}
 
 /** Opens the replica in `dir`. A damaged replica is renamed and replaced with an empty one. */
-export async function openReplicaFile(dir: string | undefined): Promise<OpenedReplica> {
+export async function openReplicaFile(dir?: string, copyDir?: string): Promise<OpenedReplica> {
   if (dir === undefined) return opened(undefined)
   try {
-    const level = await openLevelReplica(dir)
+    return await openOrReplace(dir, copyDir)
+  } catch (error) {
+    if (!isUnwritable(error)) throw error
+    return opened(unopenedReplica(dir, error))
+  }
+}
+
+async function openOrReplace(dir: string, copyDir: string | undefined): Promise<OpenedReplica> {
+  try {
+    const level = await openLevelReplica(dir, copyDir)
     const origin = parseOrigin(level.origin)
     if (origin !== undefined || level.snapshot.objects.count === 0) return opened(level, origin)
     await level.close()
     throw new StoreError('CORRUPT', `${dir} is not a valid etcd replica`)
   } catch (error) {
-    if (error instanceof StoreError && error.code === 'LOCKED') throw error
-    const reason = errorMessage(error)
-    if (unwritable.test(reason)) return unopened(dir, reason)
+    if (hasCode(error, 'LOCKED') || isUnwritable(error)) throw error
     const backup = `${dir}.damaged`
-    console.error(
-      `midonet: ${reason}; moved to ${backup}, and the replica will be rebuilt from etcd`,
-    )
     await rm(backup, { recursive: true, force: true })
     await rename(dir, backup)
+    console.error(
+      `midonet: ${errorMessage(error)}; moved to ${backup}, and the replica will be rebuilt from etcd`,
+    )
     return opened(await openLevelReplica(dir))
   }
 }
 
 function opened(level: LevelReplica | undefined, origin?: Origin): OpenedReplica {
   const snapshot = level?.snapshot ?? { revision: 0, objects: new Objects() }
-  return { file: new ReplicaFile(level, snapshot.objects), snapshot, origin }
-}
-
-function unopened(dir: string, reason: string): OpenedReplica {
-  const replica = opened(unopenedReplica(dir))
-  replica.file.fail(reason)
-  return replica
+  const file = new ReplicaFile(level, snapshot.objects)
+  if (level?.failure !== undefined) file.fail(errorMessage(level.failure))
+  // The rewrite must not wait for a change in etcd.
+  if (level?.failure !== undefined && origin !== undefined)
+    file.write(snapshot.revision, [], origin)
+  return { file, snapshot, origin }
 }
 
 function parseOrigin(text = ''): Origin | undefined {
