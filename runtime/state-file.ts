@@ -10,6 +10,8 @@ import { idle, type Loop } from './loop.ts'
 import type { Scope } from './scope.ts'
 
 const retry = { firstMs: 1_000, mostMs: 5_000 } as const
+/** The time after which a write in the background pauses, because the thread also answers lookups. */
+const sliceMs = 10
 
 /** The declaration of a file. */
 export interface StateFileSettings {
@@ -20,7 +22,8 @@ export interface StateFileSettings {
   readonly file: string
   /** Reads the file. After a failure it is called again, and must then keep what was added meanwhile. */
   readonly load?: () => void
-  readonly save: () => void
+  /** Writes the changes. It may stop when `isLate` returns true, and then returns `unfinished`. */
+  readonly save: ((isLate: () => boolean) => 'unfinished' | undefined) | (() => void)
   /** Set for a directory whose `save` skips the files that `load` could not read. */
   readonly savesPartly?: boolean
   /** Returns the problem for a failed write, if the catalog has a better one than `file-write-failed`. */
@@ -62,8 +65,10 @@ export class StateFile {
       retry,
       problem: () => this.#problem,
       pass: () => {
-        this.#synchronize()
+        const endMs = scope.clock.now() + sliceMs
+        this.#synchronize(() => scope.clock.now() >= endMs)
         if (this.#problem !== undefined) throw new StateFileError(formatProblem(this.#problem))
+        return this.#isChanged ? sliceMs : idle
       },
     })
     scope.onClose(() => {
@@ -117,7 +122,7 @@ export class StateFile {
     if (this.#problem !== undefined) void this.#loop.run()
   }
 
-  #synchronize(): void {
+  #synchronize(isLate = () => false): void {
     const { what, file, load, save, savesPartly, writeProblem } = this.#settings
     this.#problem = undefined
     try {
@@ -128,8 +133,7 @@ export class StateFile {
     }
     if (!this.#isChanged || !(this.#isLoaded || savesPartly)) return
     try {
-      save()
-      this.#isChanged = !this.#isLoaded
+      this.#isChanged = save(isLate) === 'unfinished' || !this.#isLoaded
     } catch (error) {
       const reason = errorMessage(error)
       this.#problem = writeProblem?.(reason) ?? { code: 'file-write-failed', what, file, reason }

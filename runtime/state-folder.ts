@@ -39,7 +39,7 @@ export class StateFolder<Value> {
       file: settings.folder,
       savesPartly: true,
       load: () => this.#load(),
-      save: () => this.#write(),
+      save: (isLate) => this.#write(isLate),
     })
   }
 
@@ -89,16 +89,22 @@ export class StateFolder<Value> {
     })
   }
 
-  #write(): void {
+  #write(isLate: () => boolean): 'unfinished' | undefined {
     const { folder, current } = this.#settings
     const writable = [...this.#changed].filter((key) => !this.isUnread(key))
+    let written = 0
     forAll(writable, (key) => {
+      if (written > 0 && isLate()) return
       const value = current(key)
-      if (value === undefined) return this.remove(key)
-      mkdirSync(folder, { recursive: true, mode: 0o700 })
-      writeAtomic(join(folder, fileNameOf(key)), JSON.stringify(value), { mode: 0o600 })
+      if (value === undefined) this.remove(key)
+      else {
+        mkdirSync(folder, { recursive: true, mode: 0o700 })
+        writeAtomic(join(folder, fileNameOf(key)), JSON.stringify(value), { mode: 0o600 })
+      }
       this.#changed.delete(key)
+      written++
     })
+    return written < writable.length ? 'unfinished' : undefined
   }
 }
 
