@@ -3,11 +3,12 @@
  * The agent's entry point. agent/ contains the agent itself.
  *
  * Docker permanently disables a managed plugin that has no socket 12 s after it starts or restarts. This file
- * therefore opens the socket before it loads the rest of the agent.
+ * therefore opens the socket before it loads the rest of the agent. It also starts to queue DNS queries by then.
  */
 
 import { setFlagsFromString } from 'node:v8'
 import { openEarlySocket } from './api/early-socket.ts'
+import { dnsProxyLink } from './names/interface-name.ts'
 import { errorMessage } from './values/error.ts'
 
 /** Runs the agent until SIGTERM or SIGINT. */
@@ -21,8 +22,19 @@ async function runAgent(): Promise<void> {
   const earlySocket = path ? await openEarlySocket(path) : undefined
   const { tuneAllocator } = await import('./datapath/linux/allocator.js')
   tuneAllocator()
+  await queueLookups()
   const { runAgent: run } = await import('./agent/run.js')
   await run(earlySocket)
+}
+
+/** After a failure, the DNS proxy creates a new link. */
+async function queueLookups(): Promise<void> {
+  const { resumeLink } = await import('./datapath/linux/parked-link.js')
+  try {
+    resumeLink(dnsProxyLink)
+  } catch (error) {
+    console.error(`midonet: cannot queue DNS queries during the start: ${errorMessage(error)}`)
+  }
 }
 
 /** Removes the kernel state that previous agents created. It fails while an agent is running. */

@@ -17,6 +17,7 @@ import { openLinks } from '../datapath/linux/rtnetlink.ts'
 import { readDaemonDns } from '../driver/engine/daemon-dns.ts'
 import { removeAll } from '../gateway/gateway.ts'
 import { isContainerLink } from '../gateway/host/interface.ts'
+import { dnsProxyLink } from '../names/interface-name.ts'
 import { addressFileOf } from '../policy/dns/feature.ts'
 import { forwarderFileOf } from '../policy/dns/forwarder/demand.ts'
 import { dnsProxyAddress } from '../topology/policy/list.ts'
@@ -65,6 +66,7 @@ export async function clean(): Promise<void> {
   restoreAll()
   removeTunnels()
   removeDevice(openLinks())
+  openLinks().remove(dnsProxyLink)
   for (const left of await removeAll({ links: openLinks() })) console.error(`midonet: ${left}`)
   const stateFile = stateFileOf(settings)
   const files = [

@@ -26,6 +26,9 @@ export const uplinkWildcards = {
   iptables: `${vethPrefixes.uplink}+`,
 } as const
 
+/** The host's end of the link to the DNS proxy. */
+export const dnsProxyLink = 'midonet-dns'
+
 /** The prefix of tunnel interfaces. */
 export const tunnelPrefix = 'mt-'
 const tunnelPattern = new RegExp(`^${tunnelPrefix}(vxlan|gre|geneve)\\d{0,5}$`)

@@ -13,6 +13,7 @@ export class Inbox<Message> {
   readonly #receive: () => Message | undefined
   readonly #now: () => number
   #endedMs = 0
+  #isExtended = false
 
   /** `receive` returns the next waiting message, without blocking. */
   constructor(receive: () => Message | undefined, now: () => number) {
@@ -20,11 +21,17 @@ export class Inbox<Message> {
     this.#now = now
   }
 
+  /** Makes the current turn last until the queue is empty. */
+  extendTurn(): void {
+    this.#isExtended = true
+  }
+
   /** Yields the messages of one turn. The time in which the caller handles them counts. */
   *turn(): Iterable<Message> {
     let message = this.#receive()
     const wasBehind = this.isBehind
     this.isBehind = false
+    this.#isExtended = false
     if (message === undefined) return
     const startMs = this.#now()
     // Under a flood, a backlog of messages still gets half of the time.
@@ -32,7 +39,7 @@ export class Inbox<Message> {
     for (; message !== undefined; message = this.#receive()) {
       yield message
       this.#endedMs = this.#now()
-      this.isBehind = this.#endedMs - startMs >= turnMs
+      this.isBehind = !this.#isExtended && this.#endedMs - startMs >= turnMs
       if (this.isBehind) return
     }
   }

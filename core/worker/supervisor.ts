@@ -24,7 +24,7 @@ import {
   type Store,
 } from '../../topology/store/store.ts'
 import { encryptedZone } from '../../topology/tunnel.ts'
-import { errorMessage, withTimeout } from '../../values/error.ts'
+import { errorMessage, reportedElsewhere, withTimeout } from '../../values/error.ts'
 import { AppliedMark } from './applied-mark.ts'
 import { closeLeakedDescriptors } from './leaked-descriptors.ts'
 import { LearnedStateWriter } from './learned-state.ts'
@@ -195,6 +195,19 @@ export class WorkerSupervisor {
     this.#resolved = resolved
   }
 
+  /**
+   * Allows addresses that the source of `provideResolved` already has, and resolves when no packet to them can be
+   * denied. During the start and the stop of the agent, that is at once: the next worker knows the addresses before it
+   * handles a packet, and a client repeats a connection attempt for longer than a lookup. @throws ForwardingError
+   */
+  async openResolved(addresses: readonly ResolvedAddress[]): Promise<void> {
+    const isFirst = this.#restarts === 0
+    if (this.isStopping || (isFirst && this.#worker === undefined)) return
+    const opened = this.call('openResolved', addresses)
+    if (isFirst && !this.isForwarding) opened.catch(reportedElsewhere)
+    else await opened
+  }
+
   /** Starts the worker. It stops after the drain steps so far, while its last reports still have their watchers. */
   start(): void {
     this.#state = 'running'
@@ -223,6 +236,11 @@ export class WorkerSupervisor {
   /** Whether a worker is running and has applied the store. */
   get isForwarding(): boolean {
     return this.#worker !== undefined && this.#mark.applied >= 0
+  }
+
+  /** Whether the agent is stopping, so that no further worker follows. */
+  get isStopping(): boolean {
+    return this.#state === 'closed'
   }
 
   /** Whether the datapath can balance connections, or undefined before it is open. */

@@ -252,7 +252,10 @@ function work(
       }
       const { stateFile } = settings
       handleRequest({ forwarder, methods, stateFile, verified, mark }, request, send)
-      hasTopology ||= request.kind === 'snapshot'
+      if (request.kind !== 'snapshot') continue
+      hasTopology = true
+      // Containers may already have sent packets to the addresses that they have resolved during the adoption.
+      inbox.extendTurn()
     }
     // Without the topology, every packet would be dropped as coming from an unknown port.
     const handled = hasTopology ? timer.time(round) : 0

@@ -7,9 +7,14 @@ import { check, close, open, setNamespace, unshare } from './syscall.ts'
 const cloneNewNet = 0x4000_0000 // CLONE_NEWNET
 const readOnlyCloexec = 0x80000
 
+/** Returns a descriptor of the thread's namespace. No child process inherits it. @throws SystemCallError */
+export function openOwnNamespace(): number {
+  return check('open own namespace', open('/proc/thread-self/ns/net', readOnlyCloexec))
+}
+
 /** Runs `work`, which must be synchronous, in a network namespace. @throws SystemCallError */
 export function inNamespace<T>(path: string, work: () => T): T {
-  const own = check('open own namespace', open('/proc/thread-self/ns/net', readOnlyCloexec))
+  const own = openOwnNamespace()
   try {
     const other = check(`open ${path}`, open(path, readOnlyCloexec))
     try {

@@ -6,21 +6,23 @@ import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import type { ContainerLinks, Links } from '../link.ts'
 import { openContainer } from './container-link.ts'
 import { ip6Bytes } from './ip6-bytes.ts'
-import { inNamespace, inNewNamespace } from './namespace.ts'
+import { inNamespace, inNewNamespace, openOwnNamespace } from './namespace.ts'
 import { NetlinkSocket } from './netlink.ts'
+import { innerName, parkLink, type ResumedLink, takeResumedLink } from './parked-link.ts'
 import { linkHeader, message, openLinks, routeProtocol } from './rtnetlink.ts'
-import { bind, check, close, open, setSocketOption, socket } from './syscall.ts'
+import { bind, check, close, setSocketOption, socket } from './syscall.ts'
 
 const families = { inet: 2, inet6: 10 } as const
 const socketTypes = { tcp: 1, udp: 2 } as const
-/** O_CLOEXEC and SOCK_CLOEXEC. A child process would otherwise keep the namespace alive. */
+/** SOCK_CLOEXEC. A child process would otherwise keep the namespace alive. */
 const closeOnExec = 0x80000
 const socketLevel = 1
 const reuseAddress = 2
 const noArp = 0x80 // IFF_NOARP, linux/if.h
 
-/** The name of the namespace's end of its veth pair. */
-export const innerName = 'eth0'
+export { innerName }
+
+type HostLinks = Pick<Links, 'find' | 'remove' | 'setUp'>
 
 /** The veth pair that connects a namespace to the datapath. */
 export interface ServiceLink {
@@ -35,19 +37,19 @@ export interface ServiceLink {
 
 /** A namespace with its veth pair. */
 export class ServiceNamespace {
-  readonly #host: Pick<Links, 'remove'>
+  readonly #host: HostLinks
   readonly #name: string
   readonly #fd: number
   #links: ReturnType<typeof openLinks> | undefined
+  #resumed: ResumedLink | undefined
+  #isParked = false
 
-  /** Replaces the veth pair of a previous agent. @throws LinkError, SystemCallError */
-  constructor(host: Pick<Links, 'remove'>, link: ServiceLink) {
+  /** Continues with the veth pair of a previous agent, or replaces it. @throws LinkError, SystemCallError */
+  constructor(host: HostLinks, link: ServiceLink) {
     this.#host = host
     this.#name = link.name
-    host.remove(link.name)
-    this.#fd = inNewNamespace(() =>
-      check('open the namespace', open('/proc/thread-self/ns/net', closeOnExec)),
-    )
+    this.#resumed = takeResumedLink(link.name)
+    this.#fd = this.#resumed?.namespace ?? inNewNamespace(openOwnNamespace)
     try {
       const inside = this.enter(() => openContainer({ path: '/proc/thread-self/ns/net' }))
       try {
@@ -87,23 +89,56 @@ export class ServiceNamespace {
     }
   }
 
-  /** Removes the veth pair. The namespace ends when its last socket is closed. */
+  /** Delivers the packets that have arrived since the start of the agent. Call it when the sockets are bound. */
+  deliverQueued(): void {
+    const resumed = this.#resumed
+    this.#resumed = undefined
+    try {
+      resumed?.replay()
+    } finally {
+      resumed?.close()
+    }
+  }
+
+  /** Disconnects the namespace, and leaves the veth pair to the next agent. @throws NetlinkError, SystemCallError */
+  park(): void {
+    if (this.links.find(innerName) === undefined) return
+    parkLink(this.#name, `/proc/self/fd/${this.#fd}`)
+    this.#isParked = true
+  }
+
+  /** Removes the veth pair, unless it is parked. The namespace ends when its last socket is closed. */
   close(): void {
     try {
-      this.#host.remove(this.#name)
+      if (!this.#isParked) this.#host.remove(this.#name)
     } finally {
+      this.#resumed?.close()
       this.#links?.close()
       close(this.#fd)
     }
   }
 
   #connect(inside: ContainerLinks, { name, mac, cidr, gateway }: ServiceLink): void {
-    inside.createVeth({ name, peerName: innerName, peerMac: mac, mtu: 1500 })
+    if (inside.find(innerName) === undefined) {
+      this.#host.remove(name)
+      inside.createVeth({ name, peerName: innerName, peerMac: mac, mtu: 1500 })
+    } else {
+      inside.setMac(innerName, mac)
+      this.#host.setUp(name)
+    }
     if (gateway === undefined) this.enter(() => disableArp(inside.find(innerName)?.index ?? 0))
     inside.addAddress(innerName, cidr)
     inside.setUp(innerName)
     if (gateway !== undefined) inside.addRoute(innerName, { dst: '0.0.0.0/0', gw: gateway })
   }
+}
+
+/** Removes the veth pair that a previous agent has left, if no proxy needs it. */
+export function discardResumedLink(host: HostLinks, name: string): void {
+  const resumed = takeResumedLink(name)
+  resumed?.close()
+  if (resumed !== undefined) close(resumed.namespace)
+  if (host.find(name) !== undefined) host.remove(name)
 }
 
 function disableArp(index: number): void {

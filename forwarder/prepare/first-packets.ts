@@ -14,6 +14,7 @@ import {
   etherTypeIpv6,
   protoIcmpv6,
   protoTcp,
+  protoUdp,
 } from '../../packet/extract.ts'
 import { createKey, type FlowKey, writeField } from '../../packet/flow-key.ts'
 import type { Range } from '../../packet/guard.ts'
@@ -28,8 +29,16 @@ import { resolveNextHop, resolveNextHop6 } from '../../simulator/device/neighbor
 import { coarsen, rangeOfSubnet } from '../../simulator/table/guard.ts'
 import { linksTag, type Tag } from '../../simulator/table/tag.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
+import { aliasOf } from '../../topology/metadata.ts'
+import {
+  alias6Of,
+  dnsPort,
+  dnsProxyIp,
+  dnsProxyIp6,
+  dnsProxyMac,
+} from '../../topology/policy/dns-proxy.ts'
 import { Exploration, type OpenAddress, type Translate } from './explore.ts'
-import { type Prediction, predict, predictAdvertisement } from './predict.ts'
+import { type Prediction, predict, predictAdvertisement, predictPlain } from './predict.ts'
 
 /** An IPv4 address as a number, or an IPv6 address as a bigint. */
 export type Address = number | bigint
@@ -134,6 +143,34 @@ export class FirstPackets {
       writeField(key, 'ipProto', protoTcp)
       writeField(key, 'tcpFlags', tcpSyn)
       this.singles.push(key)
+    }
+  }
+
+  /** Adds the traffic of a local workload with the DNS proxy. A new agent then answers before its worker has started. */
+  addLookups(port: VirtualBridgePort): void {
+    const { dnsClients, bindings } = this.#topology
+    const { proxy } = dnsClients
+    const tunnelKey = bindings.get(port.id)?.tunnelKey
+    const nodes = this.nodesOf(port)
+    if (port.dnsClient === undefined || proxy === undefined || tunnelKey === undefined) return
+    this.tags.push(proxy.tag)
+    for (const own of proxy.vport === 0 ? [] : nodes) {
+      const gateway = this.gatewayOf(port, own)
+      if (gateway === undefined) continue
+      const [address, alias] =
+        typeof own.address === 'number'
+          ? [dnsProxyIp, aliasOf(tunnelKey, 0)]
+          : [addressOf6(dnsProxyIp6), addressOf6(alias6Of(tunnelKey))]
+      for (const protocol of [protoUdp, protoTcp]) {
+        const query = ipKeyOf([port.vport], own, { mac: gateway.mac, address, onlyPort: dnsPort })
+        // The proxy resolves no neighbors, so it sends to its own MAC address.
+        const mac = dnsProxyMac
+        const answer = ipKeyOf([proxy.vport], { mac, address: alias }, { mac, address })
+        writeField(answer, 'tpSrc', dnsPort)
+        for (const key of [query, answer]) writeField(key, 'ipProto', protocol)
+        this.singles.push(query)
+        this.predictions.push(predictPlain(this.#topology, answer, this.#sim))
+      }
     }
   }
 

@@ -51,6 +51,7 @@ import type { VirtualTopology } from '../../simulator/compile/virtual-topology.t
 import { simulate, simulateGenerated } from '../../simulator/simulate.ts'
 import { GuardBuilder, type Guarded } from '../../simulator/table/guard.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
+import type { OutcomeKind } from '../../simulator/walk/outcome.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import { flowActions } from '../flow/actions.ts'
 
@@ -89,9 +90,7 @@ export function predict(
   sim.guard = builder
   const outcome = simulate(topology, key, sim)
   sim.guard = undefined
-  const isFlow =
-    outcome === 'forward' && sim.delivered && !sim.context.unkeyed && isPassive(sim, keepsSources)
-  const actions = isFlow ? flowActions(sim) : undefined
+  const actions = actionsOf(outcome, sim, keepsSources)
   const { mask, guard } = builder.build(key, sim.mask)
   return {
     key,
@@ -101,6 +100,22 @@ export function predict(
     tags: sim.tags.slice(0, sim.tagCount),
     builder,
   }
+}
+
+/** Predicts a flow without a guard. Unlike the others, it can match a source port and leave the destination port open. */
+export function predictPlain(topology: VirtualTopology, key: FlowKey, sim: Simulation): Prediction {
+  const actions = actionsOf(simulate(topology, key, sim), sim, false)
+  return { key, mask: sharedMask(sim.mask), actions, tags: sim.tags.slice(0, sim.tagCount) }
+}
+
+function actionsOf(
+  outcome: OutcomeKind,
+  sim: Simulation,
+  keepsSources: boolean,
+): Prediction['actions'] {
+  const isFlow =
+    outcome === 'forward' && sim.delivered && !sim.context.unkeyed && isPassive(sim, keepsSources)
+  return isFlow ? flowActions(sim) : undefined
 }
 
 /**

@@ -333,6 +333,7 @@ export class Preparer {
     if (member.isLocal) {
       add(ranks.local, port, (packets) => balanced(packets).addWorkload(port))
       add(ranks.external, port, (packets) => packets.addExternal(port))
+      add(ranks.external, port, (packets) => packets.addLookups(port))
       const run = () => atOnce(() => this.#surveyNear(port))
       const plan = { rank: ranks.resolved, account: this.#ofResolved, ports: [port.id], run }
       member.tasks.add(this.#tasks.add(plan))

@@ -56,7 +56,7 @@ export function startDnsProxy(
     file: join(settings.runDir, 'dns-servers'),
   })
   const worker: AddressWorker = {
-    open: (members) => forwarding.call('openResolved', members),
+    open: (members) => forwarding.openResolved(members),
     close: (members) => forwarding.call('closeResolved', members),
     release: (members, idleMs) => forwarding.call('releaseResolved', members, idleMs),
     resolve: (endpoint, name, isIpv6) => servers.of(endpoint).addressesOf(name, isIpv6),
@@ -67,6 +67,8 @@ export function startDnsProxy(
   const onNewLink = () => forwarding.handleNewLink()
   const judgeQueries: JudgeQueries = async (revision, port, queries) => {
     await forwarding.settled(revision)
+    // A client repeats an unanswered query to the next agent, whereas SERVFAIL would end its lookup.
+    if (forwarding.isStopping) return new Promise(() => {})
     return forwarding.call('acceptsQueries', port, queries)
   }
   const proxy = new DnsProxy(scope, {

@@ -4,6 +4,8 @@
  */
 import { createSocket, type Socket as Datagrams } from 'node:dgram'
 import { createServer, type Server, type Socket } from 'node:net'
+import { realClock } from '../../runtime/clock.ts'
+import { poll } from '../../runtime/wait.ts'
 import { errorMessage } from '../../values/error.ts'
 import { framed, limits as messageLimits } from './message.ts'
 
@@ -22,6 +24,8 @@ export const limits = {
   idleMs: 10_000,
   /** The answers that a connection may leave unread. */
   unsentBytes: 256 * 1024,
+  /** The time for which a stopping agent waits for the answers to the queries that it has received. */
+  finishMs: 500,
 } as const
 
 /** The part of its limits that one client has used. */
@@ -116,6 +120,8 @@ export class Listener {
   readonly #connections = new Set<Socket>()
   readonly #quotaOf: (source: string) => Quota | undefined
   #reopening: NodeJS.Timeout | undefined
+  #unanswered = 0
+  #isFinishing = false
 
   /** The sockets receive as soon as this returns. @throws SystemCallError */
   constructor(dependencies: ListenerDependencies) {
@@ -129,6 +135,18 @@ export class Listener {
     this.#dependencies = dependencies
     this.#quotaOf = dependencies.quotaOf ?? (() => own)
     this.#open()
+  }
+
+  /**
+   * Answers the received queries, and closes the connections. Further datagrams are ignored, so their clients repeat
+   * them to the next agent.
+   */
+  async finish(): Promise<void> {
+    this.#isFinishing = true
+    const isDone = () =>
+      this.#unanswered === 0 && [...this.#connections].every(({ bytesRead }) => bytesRead > 0)
+    await poll({ clock: realClock }, { everyMs: 2, withinMs: limits.finishMs }, isDone)
+    for (const connection of this.#connections) connection.destroy()
   }
 
   close(): void {
@@ -165,7 +183,7 @@ export class Listener {
     this.#datagrams.set(address, socket)
     socket.on('error', (error) => this.#dependencies.warn(error.message))
     socket.on('message', (message, from) => {
-      if (!this.#quotaOf(from.address)?.admit() || from.port === 0) return
+      if (this.#isFinishing || !this.#quotaOf(from.address)?.admit() || from.port === 0) return
       void this.#respond(message, 'udp', from.address).then((response) => {
         if (response) this.#datagrams.get(address)?.send(response, from.port, from.address)
       })
@@ -175,12 +193,14 @@ export class Listener {
 
   #respond(message: Buffer, transport: 'udp' | 'tcp', source: string): Promise<Buffer | undefined> {
     const onCached = () => this.#quotaOf(source)?.noteCached()
+    this.#unanswered++
     return this.#dependencies
       .respond(message, transport, source, onCached)
       .catch((error: unknown) => {
         this.#dependencies.warn(errorMessage(error))
         return undefined
       })
+      .finally(() => this.#unanswered--)
   }
 
   #accept(socket: Socket): void {

@@ -8,9 +8,14 @@
 
 import { LRUCache } from 'lru-cache'
 import type { MonitoredLinks } from '../../datapath/link.ts'
-import { innerName, ServiceNamespace } from '../../datapath/linux/service-namespace.ts'
+import {
+  discardResumedLink,
+  innerName,
+  ServiceNamespace,
+} from '../../datapath/linux/service-namespace.ts'
 import { isHeld } from '../../driver/model/policy/hold.ts'
 import { reconcileServicePort } from '../../driver/service-port.ts'
+import { dnsProxyLink as linkName } from '../../names/interface-name.ts'
 import { displayName, type Names } from '../../names/names.ts'
 import { formatIp, formatMac } from '../../packet/address.ts'
 import { formatWords6 } from '../../packet/address6.ts'
@@ -53,7 +58,6 @@ import { buildFailure } from './message.ts'
 import { Resolver, type ResolverDependencies } from './resolver.ts'
 import type { UpstreamServers } from './servers.ts'
 
-const linkName = 'midonet-dns'
 /** The namespace's own addresses. Their subnets contain the proxy's addresses, from which it sees all queries. */
 const ownCidrs = { ipv4: '169.254.0.54/30', ipv6: 'fd6d:6964:6f::54/64' } as const
 const retryMs = 1_000
@@ -91,7 +95,7 @@ interface Client {
   readonly listener: Listener
 }
 
-/** The proxy. When it stops, its port and the resolved addresses remain for the next agent. */
+/** The proxy. When it stops, its port, its link and the resolved addresses remain for the next agent. */
 export class DnsProxy implements Lookups {
   readonly queries = new Emitter<JudgedQuery>()
   readonly #scope: Scope
@@ -170,6 +174,10 @@ export class DnsProxy implements Lookups {
       },
     })
     scope.onClose(() => this.#closeNamespace())
+    scope.onClose(async () => {
+      await Promise.all([...this.#clients.values()].map(({ listener }) => listener.finish()))
+      if (this.#wanted.size > 0) this.#namespace?.park()
+    })
     scope.addProblems('the DNS proxy', () => this.#problems())
     this.resync()
   }
@@ -397,7 +405,9 @@ export class DnsProxy implements Lookups {
     const link = this.#namespace && links.find(linkName)
     if (!isWanted || link === undefined) this.#closeNamespace()
     else if (!link.up) links.setUp(linkName)
+    if (!isWanted) discardResumedLink(links, linkName)
     const errors = isWanted ? this.#serve(this.#namespace ?? this.#openNamespace()) : []
+    this.#namespace?.deliverQueued()
     const binding = { id: dnsProxyPortId(hostId), host: hostId, interface: linkName }
     await reconcileServicePort(store, binding, isWanted)
     if (errors.length > 0) throw errors[0]

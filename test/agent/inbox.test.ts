@@ -43,3 +43,16 @@ test('a backlog of messages gets as much time as a flood of packets', (t) => {
   t.is(turnAfter(10 * limits.turnMs).length, 40)
   t.is(turnAfter(0).length, 4)
 })
+
+test('an extended turn has all waiting messages, and the next turn is a usual one', (t) => {
+  const waiting = [0, 1, 2]
+  let nowMs = 0
+  const inbox = new Inbox(
+    () => waiting.shift(),
+    () => (nowMs += limits.turnMs),
+  )
+  for (const message of inbox.turn()) if (message === 0) inbox.extendTurn()
+  t.deepEqual(waiting, [])
+  waiting.push(3, 4)
+  t.deepEqual([...inbox.turn()], [3])
+})

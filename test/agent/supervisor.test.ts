@@ -134,3 +134,29 @@ test('the removal of unreachable devices waits for the end of the grace period',
   await clock.advance(leaseGraceMs - 1)
   t.deepEqual(received(), ['-hostAlive/h3'])
 })
+
+test('only the start and the stop of the agent allow an address without the worker', async (t) => {
+  const clock = new VirtualClock()
+  const scope = scopeOf(t, { clock })
+  const store = await openMemoryStore()
+  scope.onClose(() => store.close())
+  const workers: ScriptedWorker[] = []
+  const supervisor = new WorkerSupervisor(scope, {
+    store,
+    settings: { hostId: 'h1' } as WorkerSettings,
+    startThread: (data) => workers[workers.push(new ScriptedWorker(data)) - 1] as ScriptedWorker,
+  })
+  await supervisor.openResolved([])
+  supervisor.start()
+  await clock.advance(0)
+  await supervisor.openResolved([])
+  const worker = workers[0] as ScriptedWorker
+  worker.openDatapath()
+  worker.apply(store.revision)
+  const unconfirmed = t.throwsAsync(supervisor.openResolved([]), { code: 'STOPPED' })
+  await worker.terminate()
+  await unconfirmed
+  await t.throwsAsync(supervisor.openResolved([]), { code: 'STOPPED' })
+  await scope.close()
+  await t.notThrowsAsync(supervisor.openResolved([]))
+})

@@ -75,7 +75,7 @@ export async function openForwarder(
     resync,
   })
   const link = scope.own(new ForwarderLink(links))
-  scope.own(
+  const listener = scope.own(
     new Listener({
       addresses: [dnsProxyAddress],
       bind: (protocol) => link.bind(protocol),
@@ -85,6 +85,7 @@ export async function openForwarder(
       warn,
     }),
   )
+  scope.onClose(() => listener.finish())
   await link.connect()
   return link
 }

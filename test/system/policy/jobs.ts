@@ -54,6 +54,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/policy/two-networks'], shards: ['faults'] },
   { ...closed, shards: ['faults'] },
   { ...dns, shards: ['default', 'faults'] },
+  { files: ['system/policy/dns-restart'], shards: ['faults'] },
   { ...tls, shards: ['default', 'faults'] },
   {
     files: ['system/policy/tls-clients'],
