@@ -20,6 +20,7 @@ import { benchCluster } from './cluster.ts'
 import { benchCommit } from './commit.ts'
 import { benchConnections, benchOutside } from './connections.ts'
 import { benchConsole } from './console.ts'
+import { benchDnsPauses } from './dns-pauses.ts'
 import { benchDocker } from './docker.ts'
 import { benchEndpoints } from './endpoints.ts'
 import { benchEtcd } from './etcd.ts'
@@ -111,6 +112,7 @@ const benches: readonly Bench[] = [
   ),
   { names: ['public-server'], needs: ['packages'], run: benchPublicServer },
   { names: ['policy'], needs: ['packages'], run: benchPolicy },
+  { names: ['dns-pauses'], needs: ['packages'], run: benchDnsPauses },
   { names: ['tls'], needs: ['packages', 'proxy-packages'], run: benchTls },
   { names: ['stored-lists'], needs: ['packages'], run: benchStoredLists },
   { names: ['sandbox'], needs: ['packages'], run: benchSandbox },
