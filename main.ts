@@ -8,7 +8,6 @@
 
 import { setFlagsFromString } from 'node:v8'
 import { openEarlySocket } from './api/early-socket.ts'
-import { dnsProxyLink } from './names/interface-name.ts'
 import { errorMessage } from './values/error.ts'
 
 /** Runs the agent until SIGTERM or SIGINT. */
@@ -30,6 +29,7 @@ async function runAgent(): Promise<void> {
 /** After a failure, the DNS proxy creates a new link. */
 async function queueLookups(): Promise<void> {
   const { resumeLink } = await import('./datapath/linux/parked-link.js')
+  const { dnsProxyLink } = await import('./names/interface-name.js')
   try {
     resumeLink(dnsProxyLink)
   } catch (error) {

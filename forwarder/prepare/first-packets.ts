@@ -146,7 +146,7 @@ export class FirstPackets {
     }
   }
 
-  /** Adds the traffic of a local workload with the DNS proxy. A new agent then answers before its worker has started. */
+  /** Adds the lookups of a local workload, so that a new agent can answer them before its worker has started. */
   addLookups(port: VirtualBridgePort): void {
     const { dnsClients, bindings } = this.#topology
     const { proxy } = dnsClients

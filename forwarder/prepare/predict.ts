@@ -102,7 +102,7 @@ export function predict(
   }
 }
 
-/** Predicts a flow without a guard. Unlike the others, it can match a source port and leave the destination port open. */
+/** Predicts a flow without a guard. Only such a flow can match a source port and any destination port. */
 export function predictPlain(topology: VirtualTopology, key: FlowKey, sim: Simulation): Prediction {
   const actions = actionsOf(simulate(topology, key, sim), sim, false)
   return { key, mask: sharedMask(sim.mask), actions, tags: sim.tags.slice(0, sim.tagCount) }
