@@ -41,5 +41,5 @@ export const storeProblems = {
     'cluster free the space by themselves while all voters run. Forwarding continues',
   'replica-write-failed': ({ reason }: Failure) =>
     `the replica on disk cannot be written (${reason}); check the disk's space and speed. The agent continues from ` +
-    'memory, but a restart without etcd would use outdated data',
+    'memory, but cannot restart without etcd',
 } satisfies Catalog

@@ -76,6 +76,7 @@ export const jobs: readonly Job[] = [
     shards: ['optional'],
     guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
   },
+  { name: 'cluster-full-disk', files: ['system/cluster/full-disk'], shards: ['faults'] },
   { files: ['system/cluster/one-voter'], shards: ['faults'] },
   { files: ['system/cluster/released-cluster'], shards: ['install'], needs: ['bundled-etcd'] },
   { files: ['system/cluster/slow-recovery'], shards: ['faults'] },

@@ -26,6 +26,11 @@ const group = (n: number) => ({
   addresses: Array.from({ length: 500 + n }, (_, at) => `10.${n & 255}.${at >> 8}.${at & 255}`),
 })
 
+function groupChange(n: number): Change {
+  const value = group(n)
+  return { kind: 'addressGroup', id: value.id, value, before: undefined }
+}
+
 const dump = (reader: Reader) => JSON.stringify(reader.list('addressGroup'))
 
 test.serial('a store reports a full disk and recovers by itself', async (t) => {
@@ -176,9 +181,7 @@ for (const [fault, apply] of Object.entries(faults)) {
     const dir = join(disk.dir, 'replica')
     const origin = { cluster: 'c1', revision: 7 }
     const first = await openReplicaFile(dir)
-    const changes = [0, 1, 2, 3, 4, 5].map(
-      (n): Change => ({ kind: 'addressGroup', id: `g${n}`, value: group(n), before: undefined }),
-    )
+    const changes = [0, 1, 2, 3, 4, 5].map(groupChange)
     first.snapshot.objects.apply(changes)
     first.file.write(3, changes, origin)
     await first.file.close()
@@ -201,4 +204,29 @@ test.serial('a damaged store on a read-only disk does not count as empty', async
   disk.readOnly()
   const message = new RegExp(`the store ${dir} is damaged`)
   await t.throwsAsync(openLevelDbStore(dir, copyDirOf(t)), { code: 'CORRUPT', message })
+})
+
+test.serial('a replica that has missed a change is not read from an unwritable disk', async (t) => {
+  const disk = openDisk(t)
+  const [dir, copyDir] = [join(disk.dir, 'replica'), copyDirOf(t)]
+  let made = 0
+  /** Opens the replica, stores a change, and returns how many the replica has had. */
+  const run = async (change: Change = groupChange(made++)) => {
+    const { file, snapshot } = await openReplicaFile(dir, copyDir)
+    const { length } = snapshot.objects.list('addressGroup')
+    snapshot.objects.apply([change])
+    file.write(made, [change], { cluster: 'c1', revision: made })
+    await file.close()
+    return length
+  }
+  await run()
+  disk.readOnly()
+  const value = { id: 'h1', since: '2026-01-01T00:00:00.000Z' }
+  t.is(await run({ kind: 'hostAlive', id: 'h1', value, before: undefined }), 1)
+  t.is(await run(), 1)
+  t.is(await run(), 0)
+  disk.free()
+  await run()
+  disk.readOnly()
+  t.is(await run(), 2)
 })

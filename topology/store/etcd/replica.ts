@@ -1,12 +1,17 @@
 /**
  * The on-disk replica that lets a host start while etcd is unreachable. It is only a copy: a damaged replica
  * is discarded, and a failing disk blocks nothing. It is rewritten from memory when the disk recovers.
+ *
+ * A replica on an unwritable disk is read at the start only if it has missed no change. An outdated one could undo a
+ * restriction, and would lack running containers. A file beside the temporary copy marks that state.
  */
 
+import { existsSync, rmSync, writeFileSync } from 'node:fs'
 import { rename, rm } from 'node:fs/promises'
 import { formatProblem, type Problem } from '../../../problems/index.ts'
 import { errorMessage, hasCode } from '../../../values/error.ts'
 import { StoreError } from '../../error.ts'
+import { isEphemeral } from '../../schema/host.ts'
 import {
   type LevelReplica,
   openLevelReplica,
@@ -53,10 +58,14 @@ export class ReplicaFile {
   #writing: Promise<void> | undefined
   #timer: NodeJS.Timeout | undefined
   #isClosed = false
+  /** Whether the disk may lack a change of an object that is not ephemeral. */
+  #isOutdated = false
+  readonly #outdatedMark: string | undefined
   /** The reason why the replica cannot be written, if any. */
   problem: Problem | undefined
 
-  constructor(level?: LevelReplica, objects = new Objects()) {
+  constructor(level?: LevelReplica, objects = new Objects(), outdatedMark?: string) {
+    this.#outdatedMark = outdatedMark
     this.#level = level
     this.#objects = objects
   }
@@ -71,6 +80,10 @@ export class ReplicaFile {
     if (this.#level === undefined) return
     this.#last = { revision: Math.max(revision, 1), origin }
     this.#isDue = true
+    if (!this.#isOutdated && changes.some(({ kind }) => !isEphemeral(kind))) {
+      this.#isOutdated = true
+      if (this.problem !== undefined) this.#updateMark()
+    }
     if (!this.#isBehind) for (const change of changes) this.#waiting.push(change)
     if (this.#waiting.length > limits.waiting) this.fail('the disk is too slow')
     if (!isForeign && !this.#isUrgent && !this.#isBehind) {
@@ -89,6 +102,7 @@ export class ReplicaFile {
     this.#isBehind = true
     this.#isDue = true
     this.#waiting = []
+    if (this.#isOutdated) this.#updateMark()
     this.#scheduleFlush()
   }
 
@@ -131,8 +145,21 @@ export class ReplicaFile {
         this.problem = undefined
         console.error('midonet: the replica on disk is writable again')
       }
+      if (!this.#isDue) this.#isOutdated = false
+      if (!this.#isOutdated) this.#updateMark()
     } catch (error) {
       this.fail(errorMessage(error))
+    }
+  }
+
+  #updateMark(): void {
+    const mark = this.#outdatedMark
+    if (mark === undefined || existsSync(mark) === this.#isOutdated) return
+    try {
+      if (this.#isOutdated) writeFileSync(mark, '')
+      else rmSync(mark)
+    } catch (error) {
+      console.error(`midonet: cannot record the state of the replica: ${errorMessage(error)}`)
     }
   }
 
@@ -168,19 +195,19 @@ function isUnwritable(error: unknown): boolean {
 /** Opens the replica in `dir`. A damaged replica is renamed and replaced with an empty one. */
 export async function openReplicaFile(dir?: string, copyDir?: string): Promise<OpenedReplica> {
   if (dir === undefined) return opened(undefined)
-  try {
-    return await openOrReplace(dir, copyDir)
-  } catch (error) {
+  const outdatedMark = copyDir && `${copyDir}.outdated`
+  const isOutdated = outdatedMark !== undefined && existsSync(outdatedMark)
+  const level = await openOrReplace(dir, isOutdated ? undefined : copyDir).catch((error) => {
     if (!isUnwritable(error)) throw error
-    return opened(unopenedReplica(dir, error))
-  }
+    return unopenedReplica(dir, error)
+  })
+  return opened(level, outdatedMark)
 }
 
-async function openOrReplace(dir: string, copyDir: string | undefined): Promise<OpenedReplica> {
+async function openOrReplace(dir: string, copyDir: string | undefined): Promise<LevelReplica> {
   try {
     const level = await openLevelReplica(dir, copyDir)
-    const origin = parseOrigin(level.origin)
-    if (origin !== undefined || level.snapshot.objects.count === 0) return opened(level, origin)
+    if (parseOrigin(level.origin) !== undefined || level.snapshot.objects.count === 0) return level
     await level.close()
     throw new StoreError('CORRUPT', `${dir} is not a valid etcd replica`)
   } catch (error) {
@@ -191,13 +218,14 @@ async function openOrReplace(dir: string, copyDir: string | undefined): Promise<
     console.error(
       `midonet: ${errorMessage(error)}; moved to ${backup}, and the replica will be rebuilt from etcd`,
     )
-    return opened(await openLevelReplica(dir))
+    return openLevelReplica(dir)
   }
 }
 
-function opened(level: LevelReplica | undefined, origin?: Origin): OpenedReplica {
+function opened(level: LevelReplica | undefined, outdatedMark?: string): OpenedReplica {
+  const origin = parseOrigin(level?.origin)
   const snapshot = level?.snapshot ?? { revision: 0, objects: new Objects() }
-  const file = new ReplicaFile(level, snapshot.objects)
+  const file = new ReplicaFile(level, snapshot.objects, outdatedMark)
   if (level?.failure !== undefined) file.fail(errorMessage(level.failure))
   // The rewrite must not wait for a change in etcd.
   if (level?.failure !== undefined && origin !== undefined)
