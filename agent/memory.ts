@@ -2,6 +2,7 @@
 
 import type { Core } from '../core/core.ts'
 import { trimAllocator } from '../datapath/linux/allocator.ts'
+import { collectGarbage } from '../runtime/garbage.ts'
 import type { Scope } from '../runtime/scope.ts'
 import { reportedElsewhere } from '../values/error.ts'
 
@@ -15,10 +16,7 @@ const limits = {
   idleShare: 0.05,
 } as const
 
-/**
- * Gives the worker's memory back during and after a busy time. V8 does that only for an idle thread with an event loop.
- * The main thread is left to V8, because a forced collection would stop all lookups for up to half a second.
- */
+/** Gives memory back during and after a busy time. V8 does that only for an idle thread with an event loop. */
 export function releaseMemory(scope: Scope, forwarding: Pick<Core['forwarding'], 'call'>): void {
   let leastBytes = 0
   let usage = process.cpuUsage()
@@ -32,6 +30,7 @@ export function releaseMemory(scope: Scope, forwarding: Pick<Core['forwarding'],
       if (bytes - leastBytes > limits.growthBytes) {
         const isIdle = (user + system) / 1000 < limits.idleShare * limits.checkMs
         const collects = isIdle || bytes - leastBytes > limits.busyGrowthBytes
+        if (collects && !isIdle) collectGarbage()
         // A worker that is not running has no garbage, and is reported elsewhere.
         if (collects) await forwarding.call('collectGarbage').catch(reportedElsewhere)
         trimAllocator()
