@@ -32,7 +32,7 @@ const listed = ['--dns', dnsProxyAddress, '--label', 'org.midonet.egress=*.examp
 const observed = ['--dns', dnsProxyAddress, '--label', 'org.midonet.observe=true']
 
 /** Starts the containers `c{from}` to `c{to - 1}`, of which every tenth is in observe mode. */
-export async function startContainers(engine: Engine, from: number, to: number): Promise<void> {
+async function startContainers(engine: Engine, from: number, to: number): Promise<void> {
   for (let first = from; first < to; first += limits.perNetwork) {
     const network = `net${first / limits.perNetwork}`
     const subnet = `10.50.${first / limits.perNetwork}.0/24`
@@ -45,7 +45,7 @@ export async function startContainers(engine: Engine, from: number, to: number):
 }
 
 /** Sends queries from the first container during `work`. Returns the longest time between two answers. */
-export async function longestPause(engine: Engine, work: () => Promise<unknown>): Promise<number> {
+async function longestPause(engine: Engine, work: () => Promise<unknown>): Promise<number> {
   const isPreparing = async () => (await engine.status()).forwarding?.forwarder?.isPreparing
   await waitFor('the flows to be prepared', isPreparing, false, 120_000)
   const socket = await bindDatagrams(await engine.namespaceOf('c0'), '0.0.0.0', 0)
@@ -76,7 +76,7 @@ export async function longestPause(engine: Engine, work: () => Promise<unknown>)
 }
 
 /** Runs `work` on a machine whose upstream server answers after 20 ms, with a TTL that lets nothing be cached. */
-export function withUpstream<T>(work: (engine: Engine) => Promise<T>): Promise<T> {
+function withUpstream<T>(work: (engine: Engine) => Promise<T>): Promise<T> {
   return withShippedNode(async () => {
     const upstream = new MockUpstream({ [name]: ['44.1.0.1'] })
     upstream.delayMs = limits.upstreamMs
@@ -98,7 +98,7 @@ async function medianOf(measure: () => Promise<number>): Promise<number> {
 }
 
 /** Runs the commands that read the state of all containers. */
-export async function runCommands(engine: Engine): Promise<void> {
+async function runCommands(engine: Engine): Promise<void> {
   for (const command of ['status', 'ps', 'flows', 'policy show', 'policy suggest net0']) {
     const { stdout, stderr } = await engine.midonet(...command.split(' '))
     if (stdout === '') throw new EngineError(`midonet ${command}: ${stderr}`)
@@ -106,7 +106,7 @@ export async function runCommands(engine: Engine): Promise<void> {
 }
 
 /** Starts 20 containers at once, as Compose does, and measures that but not their removal. */
-export async function pauseOfStarts(engine: Engine): Promise<number> {
+async function pauseOfStarts(engine: Engine): Promise<number> {
   const names = Array.from({ length: limits.perNetwork }, (_, at) => `new${at}`)
   const pauseMs = await longestPause(engine, async () => {
     await engine.mustDocker('network', 'create', '-d', 'midonet', 'new')

@@ -297,7 +297,7 @@ if (isLong) {
     return t.true(await app.isDenied('44.1.16.0'))
   })
 
-  test.serial('lookups cause no upcall each, and prepared flows leave the proxy out', async (t) => {
+  test.serial('lookups cause no upcall each', async (t) => {
     const open = await container('open', '')
     await eventually(
       t,
