@@ -18,6 +18,7 @@ import { readDaemonDns } from '../driver/engine/daemon-dns.ts'
 import { relayFolderOf, stopRelays } from '../driver/port-proxy/handover.ts'
 import { removeAll } from '../gateway/gateway.ts'
 import { isContainerLink } from '../gateway/host/interface.ts'
+import { dnsProxyLink } from '../names/interface-name.ts'
 import { addressFileOf } from '../policy/dns/feature.ts'
 import { forwarderFileOf } from '../policy/dns/forwarder/demand.ts'
 import { dnsProxyAddress } from '../topology/policy/list.ts'
@@ -67,6 +68,7 @@ export async function clean(): Promise<void> {
   restoreAll()
   removeTunnels()
   removeDevice(openLinks())
+  openLinks().remove(dnsProxyLink)
   for (const left of await removeAll({ links: openLinks() })) console.error(`midonet: ${left}`)
   const stateFile = stateFileOf(settings)
   const files = [
