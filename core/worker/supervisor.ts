@@ -196,11 +196,11 @@ export class WorkerSupervisor {
   }
 
   /**
-   * Allows addresses that the source of `provideResolved` already has, and resolves when no packet to them can be
+   * Allows addresses that the source of `provideDns` already has, and resolves when no packet to them can be
    * denied. During the start and the stop of the agent, that is at once: the next worker knows the addresses before it
    * handles a packet, and a client repeats a connection attempt for longer than a lookup. @throws ForwardingError
    */
-  async openResolved(addresses: readonly ResolvedAddress[]): Promise<void> {
+  async openResolved(addresses: DnsState['resolved']): Promise<void> {
     const isFirst = this.#restarts === 0
     if (this.isStopping || (isFirst && this.#worker === undefined)) return
     const opened = this.call('openResolved', addresses)

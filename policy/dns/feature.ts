@@ -6,6 +6,7 @@ import type { Settings } from '../../core/settings.ts'
 import { isWorkerDown } from '../../core/worker/down.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { resolvConf } from '../../topology/policy/dns-proxy.ts'
+import type { Revision } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import { RecentContainers } from '../recent.ts'
 import { type AddressWorker, ResolvedAddresses } from './addresses.ts'
@@ -60,15 +61,18 @@ export function startDnsProxy(scope: Scope, core: DnsCore): DnsFeature {
   }
   const addresses = new ResolvedAddresses(scope, addressFileOf(settings), worker, timers.dnsHold)
   forwarding.provideDns(() => ({ resolved: addresses.members(), servers: servers.own() }))
-  const peers = new ConnectedPeers(scope, (pairs) => forwarding.call('areConnected', pairs))
   const recent = new RecentContainers(store, addresses)
   const onNewLink = () => forwarding.handleNewLink()
-  const judgeQueries: JudgeQueries = async (revision, port, queries) => {
+  const awaitWorker = async (revision: Revision) => {
     await forwarding.settled(revision)
     // A client repeats an unanswered query to the next agent, whereas SERVFAIL would end its lookup.
-    if (forwarding.isStopping) return new Promise(() => {})
-    return forwarding.call('acceptsQueries', port, queries)
+    if (forwarding.isStopping) await new Promise(() => {})
   }
+  const judgeQueries: JudgeQueries = (revision, port, queries) =>
+    awaitWorker(revision).then(() => forwarding.call('acceptsQueries', port, queries))
+  const peers = new ConnectedPeers(scope, (pairs) =>
+    awaitWorker(store.revision).then(() => forwarding.call('areConnected', pairs)),
+  )
   const proxy: DnsProxy = new DnsProxy(scope, {
     store,
     hostId,
