@@ -22,7 +22,8 @@ const limits = {
 export const innerName = 'eth0'
 /** No flow sends to this address, so the host ignores the packets even if something sets a parked end up. */
 const parkedMac = '02:a8:9c:de:39:00'
-const parkedNameOf = (name: string): string => `${name}-in`
+/** Returns the name of the namespace's end while it is parked. */
+export const parkedNameOf = (name: string): string => `${name}-in`
 
 const up = 1 // IFF_UP, linux/if.h
 const namespaceFd = 28 // IFLA_NET_NS_FD, linux/if_link.h

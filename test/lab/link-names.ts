@@ -1,6 +1,8 @@
 /** One name of each kind of interface that the agent creates on a host. */
+import { parkedNameOf } from '../../datapath/linux/parked-link.ts'
 import { linkNames } from '../../driver/model/endpoint/link-names.ts'
 import { datapathInterface, interfaceFor } from '../../gateway/uplink/uplink.ts'
+import { dnsProxyLink } from '../../names/interface-name.ts'
 import { nameOf } from '../../simulator/compile/peer.ts'
 import { speakerInterface } from '../../topology/bgp.ts'
 import { readProjectFile } from './install/manual.ts'
@@ -24,9 +26,11 @@ export const linksBySource: Readonly<Record<string, readonly string[]>> = {
   'core/worker/dpctl.ts': [],
   'core/worker/tunnel.ts': [nameOf({ kind: 'vxlan', port: 4789 }), nameOf({ kind: 'gre' })],
   'datapath/ebpf/ebpf-datapath.ts': [...taps].map(([, suffix]) => datapath + suffix),
-  'datapath/linux/service-namespace.ts': ['policy/dns/proxy.ts', 'neutron/metadata.ts'].map(
-    (path) => nameIn(path, /^const linkName = '(.*)'/m),
-  ),
+  'datapath/linux/service-namespace.ts': [
+    dnsProxyLink,
+    parkedNameOf(dnsProxyLink),
+    nameIn('neutron/metadata.ts', /^const linkName = '(.*)'/m),
+  ],
   // The kernel creates an interface with the name of an Open vSwitch datapath.
   'datapath/ovs/module.ts': [datapath],
   'driver/cni/cni.ts': [host],
