@@ -34,6 +34,7 @@ export function narrowFlows(
   tag: Tag,
   subnets: readonly Growth[],
 ): boolean {
+  if (subnets.some(({ isCoarser }) => isCoarser)) return false
   return [...flows.table.with(tag)].every((flow) => {
     const installed = datapath.read?.(flow.id)
     const narrowed = installed && without(installed, subnets)

@@ -82,9 +82,11 @@ export class FlowPreparation {
 
   /** Takes new subnets of resolved addresses out of the prepared flows. Returns the tags of the flows to remove. */
   narrow({ tags, grown }: ResolvedChange): readonly Tag[] {
-    const kept = grown.filter(({ tag }) => !tags.includes(tag))
-    const byTag = groupBy(kept, ({ tag }) => tag)
-    this.#preparer?.noteNarrowed(kept)
+    this.#preparer?.noteGrown(grown)
+    // No flow depends on the subnets if a list has only single ports, because other ports are denied for any address.
+    const used = grown.filter(({ tag }) => this.#dependencies.flows.table.isUsed(tag))
+    const byTag = groupBy(used, ({ tag }) => tag)
+    if (used.length > 0) this.#preparer?.noteNarrowed([...new Set(grown.map(({ tag }) => tag))])
     const failed = [...byTag].filter(([tag, all]) => !narrowFlows(this.#dependencies, tag, all))
     return [...tags, ...failed.map(([tag]) => tag)]
   }

@@ -156,10 +156,14 @@ export class Preparer {
       if (sharedBounds.some((bound) => bounds.has(bound))) this.#tasks.repeat(task)
   }
 
-  /** Follows new subnets of resolved addresses. The installed flows have been narrowed, so they need no search. */
-  noteNarrowed(grown: readonly Growth[]): void {
+  /** Follows new subnets of resolved addresses. The finished tasks need no new search for them. */
+  noteGrown(grown: readonly Growth[]): void {
     if (this.#tasks.isRunning) this.#grown.push(...grown)
-    for (const tag of new Set(grown.map(({ tag }) => tag)))
+  }
+
+  /** Looks for the connections that have lost their flows to those subnets. */
+  noteNarrowed(tags: readonly Tag[]): void {
+    for (const tag of tags)
       for (const task of this.#tasks.with(tag))
         if (this.#nearSurveys.has(task)) this.#tasks.repeat(task)
   }

@@ -12,6 +12,8 @@ export interface Growth {
   readonly tag: Tag
   readonly isIpv6: boolean
   readonly range: Range
+  /** Set if ranges have been joined, so that the guards must be built again. */
+  readonly isCoarser: boolean
 }
 
 /** The groups of each address. */
@@ -98,12 +100,10 @@ export class Memberships {
     const range = rangeOfSubnet(address, length)
     if (!blocks.count(range, change)) return
     const tag = blocksTagOf(this.blocksTag, group)
-    if (grown !== undefined && blocks.extend(range))
-      grown.push({ tag, isIpv6: length === 64, range })
-    else {
-      blocks.reset()
-      tags.push(tag)
-    }
+    const isCoarser = grown === undefined || !blocks.extend(range)
+    if (isCoarser) blocks.reset()
+    if (grown === undefined) tags.push(tag)
+    else grown.push({ tag, isIpv6: length === 64, range, isCoarser })
     if (blocks.isEmpty) all.delete(group)
     else all.set(group, blocks)
   }
