@@ -118,6 +118,8 @@ export class Resolver {
     maxSize: limits.denied,
     sizeCalculation: () => 1,
   })
+  /** The ids of the entries' groups, which are hashes. */
+  readonly #groups = new Map<string, string>()
   #inFlight = 0
 
   /** `mtu` is that of the endpoint's network. */
@@ -303,6 +305,12 @@ export class Resolver {
     return inherited.length === 0 ? own : [...new Set([...own, ...inherited])]
   }
 
+  #groupOf(pattern: string): string {
+    const group = this.#groups.get(pattern) ?? dnsGroupId(pattern)
+    this.#groups.set(pattern, group)
+    return group
+  }
+
   /** Returns whether the container may receive the answer. */
   #open(
     name: string,
@@ -317,8 +325,14 @@ export class Resolver {
     }
     if (answer.addresses.length === 0) return true
     const grants = answer.addresses.map(({ text: address, ttlS }) => {
-      const opening = patterns.filter((pattern) => mayOpen(pattern, address, localityOf(address)))
-      return { address, ttlS, groups: opening.map(dnsGroupId), isPrefetched }
+      const locality = localityOf(address)
+      const opening = patterns.filter((pattern) => mayOpen(pattern, address, locality))
+      return {
+        address,
+        ttlS,
+        groups: opening.map((pattern) => this.#groupOf(pattern)),
+        isPrefetched,
+      }
     })
     const opened = addresses.add(this.#endpoint, name, grants)
     if (opened === true || isPrefetched) return opened

@@ -20,8 +20,10 @@ export const patternsIn = cachedByIdentity(
 
 /** Returns all names of DNS entries that would match a lower-case name, the narrowest first. */
 export function patternsMatching(name: string): readonly string[] {
-  const wildcards = [...name.matchAll(/(?<=.)\./gs)].map(({ index }) => `*${name.slice(index)}`)
-  return name.startsWith('*.') ? wildcards : [name, ...wildcards]
+  const patterns = name.startsWith('*.') ? [] : [name]
+  for (let at = name.indexOf('.', 1); at > 0; at = name.indexOf('.', at + 1))
+    patterns.push(`*${name.slice(at)}`)
+  return patterns
 }
 
 /** Returns the names of the DNS entries that match a lower-case name, without duplicates. */
@@ -67,6 +69,7 @@ export function localityOf(reader: Reader, hostCidrs: readonly string[], text: s
 
 const forbiddenBlocks = [...specialRanges, ...metadataRanges].map(requireBlock)
 const privateBlocks = privateRanges.map(requireBlock)
+const globalBlock6 = requireBlock(globalRange6)
 
 /**
  * Returns whether an answer for a DNS entry may open an address. Whoever controls a name could otherwise point it
@@ -78,5 +81,5 @@ export function mayOpen(pattern: string, text: string, locality: Locality): bool
   const isIn = (block: Block) => blockHas(block, address)
   if (forbiddenBlocks.some(isIn)) return false
   if (locality === 'local' || privateBlocks.some(isIn)) return !pattern.startsWith('*.')
-  return address.bits === 32 || isIn(requireBlock(globalRange6))
+  return address.bits === 32 || isIn(globalBlock6)
 }
