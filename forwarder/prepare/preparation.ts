@@ -16,6 +16,7 @@ import { narrowFlows } from './narrow.ts'
 import { OpenPeers } from './open-peers.ts'
 import { chainsOf, Preparer } from './preparer.ts'
 import { FlowRenewal, type RenewalDependencies } from './renewal.ts'
+import { SpareAddresses } from './spare-addresses.ts'
 
 /** The dependencies of the preparation. */
 export interface FlowPreparationDependencies extends RenewalDependencies {
@@ -30,6 +31,7 @@ export interface FlowPreparationDependencies extends RenewalDependencies {
 export class FlowPreparation {
   readonly #dependencies: FlowPreparationDependencies
   readonly #peers: OpenPeers
+  readonly #spare: SpareAddresses
   /** These are undefined if the datapath has no guards. */
   readonly #preparer: Preparer | undefined
   readonly #flows: FlowRenewal | undefined
@@ -41,6 +43,7 @@ export class FlowPreparation {
   constructor(dependencies: FlowPreparationDependencies) {
     const { datapath, topology, flows, senders, now } = dependencies
     this.#peers = new OpenPeers(datapath.connections, now)
+    this.#spare = new SpareAddresses(now)
     this.#dependencies = dependencies
     if (!datapath.capabilities.guard) return
     this.#preparer = new Preparer({
@@ -54,17 +57,18 @@ export class FlowPreparation {
   }
 
   get hasWork(): boolean {
-    return this.#nextPart() !== undefined
+    return this.#spare.isDue || this.#nextPart() !== undefined
   }
 
   /** Whether there is work now, or after a pause. */
   get isPreparing(): boolean {
-    return this.hasWork || this.#peers.isWaiting
+    return this.hasWork || this.#peers.isWaiting || this.#spare.isWaiting
   }
 
   /** Makes all remaining work due, because the agent is about to stop. */
   hurry(): void {
     this.#peers.hurry()
+    this.#spare.hurry()
     this.check()
   }
 
@@ -93,12 +97,17 @@ export class FlowPreparation {
 
   /** Prepares the checked connections to addresses that containers have resolved. */
   expect(addresses: readonly ResolvedAddress[]): void {
+    if (this.#preparer !== undefined) this.#addChecked(this.#spare.add(addresses))
+  }
+
+  #addChecked(addresses: Iterable<ResolvedAddress>): void {
     for (const { port, address } of addresses) this.#preparer?.addChecked(port, address)
   }
 
   /** Does a little of the work. Returns whether there is more. */
   step(): boolean {
     if (this.#preparer === undefined) this.#dependencies.topology.pluggedBridges.clear()
+    if (this.#spare.isDue) this.#addChecked(this.#spare.take())
     this.#nextPart()?.step()
     return this.hasWork
   }

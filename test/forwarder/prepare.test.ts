@@ -1,6 +1,7 @@
 /** The number and the lifetime of flows. test/isolation/prepared.ts checks what prepared flows do. */
 import test from 'ava'
 import { limits } from '../../forwarder/prepare/preparer.ts'
+import { SpareAddresses, limits as spareLimits } from '../../forwarder/prepare/spare-addresses.ts'
 import { formatIp, formatMac } from '../../packet/address.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { formatFlow } from '../../packet/text.ts'
@@ -270,6 +271,27 @@ test('a search ends during a stream of lookups, and its flows leave their addres
         dst,
       )
     }
+})
+
+test('the further addresses of an answer wait for a pause, a second or a stop', (t) => {
+  let nowMs = 0
+  const spare = new SpareAddresses(() => nowMs)
+  const answer = ['44.1.0.1', '44.1.0.2', 'fd00::1'].map((address) => ({
+    port: 'p',
+    group: 'g',
+    address,
+  }))
+  t.deepEqual([...spare.add(answer)], [answer[0], answer[2]])
+  t.false(spare.isDue)
+  nowMs += spareLimits.pauseMs
+  t.deepEqual([spare.isDue, spare.take(), spare.isWaiting], [true, [answer[1]], false])
+  const startMs = nowMs
+  for (; !spare.isDue && nowMs < 10_000; nowMs += 10) spare.add(answer)
+  t.is(nowMs - startMs, spareLimits.mostMs)
+  spare.take()
+  spare.add(answer)
+  spare.hurry()
+  t.true(spare.isDue)
 })
 
 const senders = {
