@@ -70,7 +70,9 @@ function nextHopOf(
     typeof server === 'number' ? bridge.addresses.get(server | 0) : bridge.addresses6.get(server)
   sim.tag(neighbor?.tag ?? addressTag(bridge.id, server))
   sim.tag(linksTag(bridge.id))
-  return (neighbor ?? [...bridge.routerPorts].find(({ id }) => id === routerPort))?.mac
+  // Any neighbor can announce an address, also one outside the subnet. The router finds a real neighbor too.
+  const isListed = neighbor !== undefined && !('learned' in neighbor && neighbor.learned)
+  return (isListed ? neighbor : [...bridge.routerPorts].find(({ id }) => id === routerPort))?.mac
 }
 
 /** Every packet to the container gets here, so the others must keep their wide flows. */
