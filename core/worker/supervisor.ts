@@ -127,6 +127,8 @@ export class WorkerSupervisor {
   readonly #graceEnd: Loop
   readonly #started: Promise<void>
   #allowStart = () => {}
+  /** Resolves when the last worker has stopped handling packets. */
+  #quiet: Promise<unknown> = Promise.resolve()
   #dns: () => DnsState = () => ({ resolved: [], servers: new Map() })
   #worker: WorkerThread | undefined
   #wakeFd: number | undefined
@@ -202,7 +204,9 @@ export class WorkerSupervisor {
    */
   async openResolved(addresses: DnsState['resolved']): Promise<void> {
     const isFirst = this.#restarts === 0
-    if (this.isStopping || (isFirst && this.#worker === undefined)) return
+    // A busy worker reads the request to stop late, and would deny the client's packets until then.
+    if (this.isStopping) return void (await this.#quiet)
+    if (isFirst && this.#worker === undefined) return
     const opened = this.call('openResolved', addresses)
     if (isFirst && !this.isForwarding) opened.catch(reportedElsewhere)
     else await opened
@@ -310,6 +314,10 @@ export class WorkerSupervisor {
     const worker = this.#worker
     if (worker !== undefined) {
       const exited = new Promise<boolean>((resolve) => worker.once('exit', () => resolve(true)))
+      this.#quiet = new Promise((resolve) => {
+        worker.on('message', ({ kind }: WorkerMessage) => kind === 'closing' && resolve(kind))
+        worker.once('exit', resolve)
+      })
       this.#post({ kind: 'close' })
       if (!(await orAfter(limits.closeMs, exited, false, this.#scope.clock)))
         await worker.terminate()

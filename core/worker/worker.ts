@@ -102,6 +102,8 @@ export type WorkerMessage =
     }
   /** The awaited revision has been applied. See `AppliedMark`. */
   | { readonly kind: 'applied' }
+  /** The worker handles no further packet. */
+  | { readonly kind: 'closing' }
   | { readonly kind: 'health'; readonly value: MemberHealth }
   | { readonly kind: 'learned'; readonly updates: readonly SharedUpdate[] }
   | { readonly kind: 'traffic'; readonly report: TrafficReport }
@@ -252,6 +254,7 @@ function work(
   for (;;) {
     for (const request of inbox.turn()) {
       if (request.kind === 'close') {
+        send({ kind: 'closing' })
         const endMs = performance.now() + limits.closeMs
         if (hasTopology) file.close()
         verified.close()
