@@ -190,7 +190,8 @@ if (isLong)
     t.deepEqual(await member.ask('api.example.com'), noSuchName)
     t.deepEqual(await direct.ask('api.example.com'), answer('44.1.0.1'))
     t.deepEqual(await direct.askProxy('api.example.com', { transport: 'tcp' }), noSuchName)
-    const problems = async () => (await engine.status()).problems.join('\n')
+    // Only the command checks for this problem. A change of a group is no event of Docker's.
+    const problems = async () => (await engine.midonet('status', '--json')).stdout
     await eventually(t, problems, /container early has started before its security groups/)
     await engine.mustDocker('rm', '-f', 'early')
     await eventually(t, codes, [])
