@@ -44,7 +44,7 @@ async function start(guard: boolean) {
 }
 
 for (const guard of [true, false])
-  test(`only a container's own server is asked and heard, ${guard ? 'with' : 'without'} guards`, async (t) => {
+  test(`the proxy reaches only a container's own server, ${guard ? 'with' : 'without'} guards`, async (t) => {
     const { site, query, reply } = await start(guard)
     t.deepEqual([query(), reply()], [[], [hostile.id]])
     site.forwarder.setDnsServers(new Map([[hostile.id, [server]]]))
