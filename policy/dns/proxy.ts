@@ -172,7 +172,8 @@ export class DnsProxy implements Lookups {
 
   /** Returns what the queries to the own servers of an endpoint need, while the proxy serves it. */
   served(endpoint: string): Served | undefined {
-    const [client, namespace] = [this.#clients.get(endpoint), this.#namespace]
+    const client = this.#clients.get(endpoint)
+    const namespace = this.#namespace
     return (
       client && namespace && { namespace, aliases: client.plan.aliases, askedMs: client.askedMs }
     )

@@ -2,9 +2,11 @@
  * The peers whose reverse lookups a list allows. Any other would show a sandbox the names on the LAN, and would send
  * data to the owner of an address range.
  */
+import { isWorkerDown } from '../../core/worker/down.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { blockHas, canonicalAddress, parseAddress, requireBlock } from '../../topology/cidr.ts'
 import { entriesOf, type Policy } from '../../topology/policy/list.ts'
+import { errorMessage } from '../../values/error.ts'
 
 /** The limits of the judgment. */
 export const limits = {
@@ -50,14 +52,14 @@ type Search = (
 
 /** Finds the peers that have an open connection with a container. Concurrent questions share one search. */
 export class ConnectedPeers {
-  readonly #scope: Pick<Scope, 'clock' | 'signal'>
+  readonly #scope: Scope
   readonly #search: Search
   #next: { readonly pairs: Pair[]; readonly found: Promise<readonly boolean[]> } | undefined
   /** Resolves when the last search has ended. */
   #last: Promise<unknown> = Promise.resolve()
   #nextMs = 0
 
-  constructor(scope: Pick<Scope, 'clock' | 'signal'>, search: Search) {
+  constructor(scope: Scope, search: Search) {
     this.#scope = scope
     this.#search = search
   }
@@ -67,8 +69,14 @@ export class ConnectedPeers {
     if (this.#nextMs - this.#scope.clock.now() > limits.waitMs) return undefined
     if (this.#next === undefined) {
       const pairs: Pair[] = []
-      // The supervisor reports a failed worker.
-      const found = this.#last.then(() => this.#run(pairs)).catch(() => [])
+      const found = this.#last
+        .then(() => this.#run(pairs))
+        .catch((error: unknown) => {
+          // The supervisor reports a failed worker. Without a result, the lookups get SERVFAIL.
+          if (!isWorkerDown(error))
+            this.#scope.warn(`cannot find the peers of reverse lookups: ${errorMessage(error)}`)
+          return []
+        })
       this.#next = { pairs, found }
       this.#last = found
     }

@@ -4,7 +4,7 @@ import { AddressTable } from './address-table.ts'
 import { coarsen, type Exclusions, rangeOfSubnet } from './guard.ts'
 import { type AnyAddress, blocksTagOf, memberBlocksTag, memberTag, type Tag } from './tag.ts'
 
-/** The number of ranges that stand for the members of one family in a guard. New subnets may double it. */
+/** The number of ranges that cover the members of one family in a guard. New subnets may double it. */
 const rangesMax = 64
 
 /** A subnet that has got its first member. The guards of the flows with `tag` must exclude it. */
