@@ -2,7 +2,8 @@
 import type { TopologyView } from '../api/console-view.ts'
 import type { Connection, Peer } from '../api/inspect-view.ts'
 import { type Direction, formatEntry } from '../topology/policy/entry.ts'
-import { entriesOf, listFor, type NamedConnection, type Neighbor } from '../traffic/entries.ts'
+import { entriesOf, listFor, type NamedConnection } from '../traffic/entries.ts'
+import type { Neighbor } from '../traffic/neighbor-spelling.ts'
 
 type Container = TopologyView['containers'][number]
 

@@ -22,6 +22,7 @@ import { dockerResolver, isCanonicalEntry, limits as listLimits } from '../topol
 import { isLocalContainerAddress } from '../topology/policy/local-containers.ts'
 import { checksAll, currentMeaning } from '../topology/policy/name-check.ts'
 import { mayOpen } from '../topology/policy/names.ts'
+import { type Neighbor, spellingsOf } from './neighbor-spelling.ts'
 
 const limits = {
   /** The number of names below one domain for which a note shows the wildcard. */
@@ -29,16 +30,6 @@ const limits = {
   /** The number of entries that a note quotes. */
   quoted: 4,
 } as const
-
-/** The service or container at the other end of a connection. */
-export interface Neighbor {
-  readonly name: string
-  readonly network: string
-  /** Set if the name alone would miss it, or would also match another project on another network of the list. */
-  readonly needsNetwork: boolean
-  /** The names of its containers, if another project has the same name on the same network. */
-  readonly replicas?: readonly string[] | undefined
-}
 
 /** A connection as one of its ends sees it, with all names of the other end. */
 export interface NamedConnection extends Pick<PolicyEntry, 'protocol' | 'ports'> {
@@ -217,14 +208,6 @@ export function isListableName(name: string): boolean {
 /** Returns whether a text is one canonical entry without a wildcard. */
 export function isListable(text: string, direction: Direction): boolean {
   return /^[\w.:@/[\]-]+$/.test(text) && isCanonicalEntry(text, direction)
-}
-
-/** Returns the peers for each name of a neighbor, the shortest first. A name like `host` needs its network. */
-function spellingsOf({ name, network, needsNetwork, replicas }: Neighbor): readonly Peer[][] {
-  const scopes = [...(needsNetwork ? [] : [undefined]), network.toLowerCase()]
-  return (replicas ?? [name]).map((listed) =>
-    scopes.map((scope) => ({ kind: 'container', name: listed.toLowerCase(), network: scope })),
-  )
 }
 
 function isDnsServer({ protocol, ports }: PolicyEntry): boolean {

@@ -7,7 +7,7 @@ import type { RecentContainers } from '../policy/recent.ts'
 import type { DockerName, Network } from '../topology/model.ts'
 import { indexed } from '../values/cache.ts'
 import { contains } from '../values/lookup.ts'
-import type { Neighbor } from './entries.ts'
+import type { Neighbor } from './neighbor-spelling.ts'
 
 /** The sources of the names. */
 export interface NeighborDependencies {

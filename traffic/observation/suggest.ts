@@ -3,15 +3,15 @@ import type { PolicyNote, SuggestedService, Suggestion } from '../../api/policy.
 import { policyOptionNames } from '../../names/option-names.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { formatList } from '../../topology/policy/list.ts'
-import { compare, fullNote, listFor, unlistedNote } from '../entries.ts'
+import { compare, listFor } from '../entries.ts'
 import {
   egressOf,
   type Loss,
-  type Mark,
   type Observation,
   limits as recordLimits,
   type ServiceRecord,
 } from './observation.ts'
+import { remarksOn } from './remarks.ts'
 import { canOverride, type ServiceSettings } from './settings.ts'
 
 /** The circumstances of a suggestion that the observation does not have. */
@@ -33,17 +33,6 @@ const lossTexts: Readonly<Record<Loss, string>> = {
   'agent-killed': 'The agent did not shut down normally, so its last records may be missing.',
   unnamed: 'Docker did not report the name of a container, so its connections are missing.',
   'network-full': `The record is limited to ${recordLimits.services} services and ${recordLimits.perNetwork} entries.`,
-}
-
-const markTexts: Readonly<Record<Mark, string>> = {
-  full: fullNote.message,
-  'lacks-alias':
-    'A container of "docker compose run" was observed. Lists match it by this name only with --use-aliases.',
-  'several-projects':
-    'Several projects have a service of this name, and these lists combine them. Run the command for each project.',
-  'unlisted-name': unlistedNote.message,
-  'shared-address':
-    'It connected to an address with too many names, so some lack their ports. Check the entries with /icmp.',
 }
 
 /** Returns the suggestion for an observation, or for a project's part of it. */
@@ -101,16 +90,13 @@ export function suggestService(
   const all = (set: 'ingress' | 'lookups') => records.flatMap((record) => [...record[set]])
   const ingress = listFor('ingress', { entries: all('ingress') })
   const egress = listFor('egress', { entries: records.flatMap(egressOf), lookups: all('lookups') })
-  const marks = records.flatMap((record) => [...record.marks])
-  if (new Set(records.flatMap(({ project }) => project || [])).size > 1)
-    marks.push('several-projects')
   const settings = latestSettings(records)
   const dns = proxy === undefined ? [] : [proxy, ...(settings?.dnsServers ?? [])]
   // Compose appends the servers of an override to those of the service.
   const overridesDns = dns.length > 1 && settings !== undefined && canOverride(settings)
   const order = `Write "dns: [${dns.join(', ')}]" in the service's own file, unless it has that order already.`
   const notes = [
-    ...marks.map((code) => ({ code, message: markTexts[code] })),
+    ...remarksOn(records),
     ...ingress.notes,
     ...egress.notes,
     ...noteIf(dns.length > 1 && !overridesDns, 'dns-order', order),
