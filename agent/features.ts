@@ -19,6 +19,7 @@ import { startTraces } from '../trace/feature.ts'
 import { startTraffic } from '../traffic/feature.ts'
 import { startFlows } from '../traffic/history/feature.ts'
 import { startObservations } from '../traffic/observation/feature.ts'
+import { startPlanner } from '../traffic/plan/feature.ts'
 import { startReports } from '../traffic/report/feature.ts'
 import { startVteps } from '../vtep/feature.ts'
 import type { FeatureList } from './feature-list.ts'
@@ -44,11 +45,12 @@ export async function startFeatures(
   await features.start(startDnsForwarder, core, dns)
   await features.start(startPolicy, core, dns)
   const traffic = await features.start(startTraffic, core, dns)
-  await features.start(startObservations, core, dns, traffic)
+  const observations = await features.start(startObservations, core, dns, traffic)
   const reports = await features.start(startReports, core, dns, traffic)
   await features.start(startJobs, core, reports)
   await features.start(startGroupAccess, core)
   const flows = await features.start(startFlows, core, dns, traffic)
+  await features.start(startPlanner, core, observations, flows)
   await features.start(startTraces, core, dns)
   await features.start(startConsole, core, flows, sections)
   await features.start(startStatus, core, {

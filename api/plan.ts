@@ -58,6 +58,8 @@ export interface PlannedService extends Readonly<Partial<Record<Direction, Plann
 export interface Denial extends Allowance {
   /** Set for a denied lookup. `entry` is then only the name, to which the user must add a port. */
   readonly lacksPort?: true
+  /** Present if the entry would weaken another one of its list. */
+  readonly warning?: string
   readonly count: number
   readonly unit: 'lookups' | 'packets'
   /** The times of the first and the latest denial, in ISO 8601. */
@@ -74,4 +76,15 @@ export interface Plan {
   readonly services: readonly PlannedService[]
   /** Each one is a valid element of `allow`, once it has a port. */
   readonly denials: readonly Denial[]
+}
+
+/** Returns the command for an allowance. Without a project, it must run in the project's folder. */
+export function allowCommand({ service, direction, entry }: Allowance, project?: string): string {
+  const options = [
+    ...(project ? ['-p', project] : []),
+    ...(direction === 'ingress' ? ['--ingress'] : []),
+  ]
+  // A shell would expand the brackets of an IPv6 address.
+  const word = /^[\w.:@/-]+$/.test(entry) ? entry : `'${entry}'`
+  return ['midonet allow', ...options, service, word].join(' ')
 }

@@ -14,6 +14,24 @@ const flag = z
   .enum(['true', 'false'])
   .transform((word) => word === 'true')
   .optional()
+const serviceName = z
+  .string()
+  .regex(/^\w[\w.-]{0,252}$/, 'must be a name with letters, digits and _ . -')
+const words = z.array(z.string().max(4096)).max(4096).exactOptional()
+const declaredService = z.object({
+  name: serviceName,
+  ingress: words,
+  egress: words,
+  published: z
+    .array(
+      z.object({
+        port: z.int().min(1).max(65_535),
+        protocol: z.string().max(8),
+        hostAddress: z.string().max(64),
+      }),
+    )
+    .default([]),
+})
 const jobId = z.string().regex(jobIdPattern)
 
 /** The schema of each request. */
@@ -60,6 +78,22 @@ export const requests = {
   reset: z.object({
     network: z.string().min(1, 'must not be empty').max(255),
     project: z.string().min(1, 'must not be empty').max(255).optional(),
+  }),
+  plan: z.object({
+    project: serviceName,
+    all: z.boolean().optional(),
+    services: z.array(declaredService).max(1024).optional(),
+    observed: z.boolean().optional(),
+    allow: z
+      .array(
+        z.object({
+          service: z.string().min(1, 'must not be empty').max(255),
+          direction: z.enum(['ingress', 'egress']),
+          entry: z.string().max(4096),
+        }),
+      )
+      .max(1024)
+      .optional(),
   }),
   storedList: z.strictObject({ entries: z.array(z.string().max(4096)).max(4096) }),
   report: z.object({ container: z.string().min(1, 'must not be empty').max(255) }),

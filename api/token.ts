@@ -109,10 +109,10 @@ export function requireToken(tokens: () => readonly Token[]): RequestHandler {
         request.headers.authorization === undefined ? 'a token is required' : 'invalid token'
       throw new ApiError('UNAUTHORIZED', `${what}; send the header Authorization: Bearer TOKEN`)
     }
-    // Traces, previews and dry runs use POST but change nothing and send no packets.
+    // Traces, plans, previews and dry runs use POST but change nothing and send no packets.
     const isRead =
       ['GET', 'HEAD'].includes(request.method) ||
-      /^\/(trace|path|console\/preview|v1\/transaction\/check)$/.test(request.path)
+      /^\/(trace|path|policy\/plan|console\/preview|v1\/transaction\/check)$/.test(request.path)
     if (scope === 'read' && !isRead)
       throw new ApiError('FORBIDDEN', 'this token is read-only; use a write token')
     next()

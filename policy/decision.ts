@@ -96,7 +96,7 @@ export function findUnopened(
 }
 
 /** Finds the signs that a program with names in its list has a DNS server of its own, as nginx's `resolver` is. */
-function findOtherServer(
+export function findOtherServer(
   entries: readonly PolicyEntry[],
   protocol: string,
   port: number,

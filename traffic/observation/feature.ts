@@ -7,9 +7,15 @@ import { hostAddressesOf } from '../../driver/model/policy/host-peers.ts'
 import type { DnsFeature } from '../../policy/dns/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { TrafficFeature } from '../feature.ts'
+import { coverageReader } from './coverage.ts'
 import { observationHandlers } from './handlers.ts'
 import { Observer } from './observer.ts'
 import { settingsOf } from './settings.ts'
+
+/** The started feature. */
+export interface ObservationsFeature extends Feature {
+  readonly cover: ReturnType<typeof coverageReader>
+}
 
 /** Starts the feature. */
 export function startObservations(
@@ -29,7 +35,7 @@ export function startObservations(
   >,
   { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
   { traffic, stream }: TrafficFeature,
-): Feature {
+): ObservationsFeature {
   const { settings, hostId, store, links, names, docker, containers, selector } = core
   // Late traffic must not make a removed network count as that of another driver.
   const isMidonet = (name: string) =>
@@ -58,7 +64,7 @@ export function startObservations(
     folder: join(settings.stateDir, 'observations'),
     readTraffic: async (withinMs) => (await traffic.read(withinMs)) === 'all',
   })
-  const handlers = observationHandlers({
+  const dependencies = {
     reader: store,
     hostId,
     names,
@@ -69,6 +75,7 @@ export function startObservations(
       await docker.refresh()
       await containers.inspections.update(docker.containers ?? [])
     },
-  })
-  return { routes: observationRoutes(handlers) }
+  }
+  const cover = coverageReader(dependencies)
+  return { routes: observationRoutes(observationHandlers(dependencies, cover)), cover }
 }

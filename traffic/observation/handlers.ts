@@ -19,10 +19,12 @@ export interface ObservationDependencies extends CoverageDependencies {
 }
 
 /** Creates the handlers. */
-export function observationHandlers(dependencies: ObservationDependencies): ObservationSource {
+export function observationHandlers(
+  dependencies: ObservationDependencies,
+  cover = coverageReader(dependencies),
+): ObservationSource {
   const { observer, refreshNames } = dependencies
   const { observations } = observer
-  const cover = coverageReader(dependencies)
   const suggest = async (network: string, isAll = false) => {
     const { observations: found, missing, around } = await cover(network, 'network', isAll)
     if (found[0] !== undefined) return suggestionOf(found[0], around(network))

@@ -60,7 +60,7 @@ function labelService(name: string, parts: readonly Part[]): LabelledService {
 }
 
 /** Describes what keeps the labels from allowing exactly the service's traffic. */
-function* findObstacles(
+export function* findObstacles(
   { networks, hasGroupsLabel }: ServiceSettings,
   observed: readonly string[],
 ): Generator<PolicyNote> {

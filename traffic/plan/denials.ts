@@ -1,0 +1,239 @@
+/** The recorded denials that the lists would repeat, and the entries that would end them. */
+import type { Flow } from '../../api/inspect-view.ts'
+import type { Denial } from '../../api/plan.ts'
+import { namedVipsOn } from '../../driver/model/swarm/service-ids.ts'
+import { findOtherServer } from '../../policy/decision.ts'
+import { hostCidr, isWithin } from '../../topology/cidr.ts'
+import { groupBy } from '../../topology/group-by.ts'
+import type { Network } from '../../topology/model.ts'
+import {
+  type Direction,
+  formatEntry,
+  type PolicyEntry,
+  parseEntry,
+} from '../../topology/policy/entry.ts'
+import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
+import { isPublic } from '../../topology/policy/ranges.ts'
+import { vipsAt } from '../../trace/packet.ts'
+import { compare, entriesOf, isListable, isListableName } from '../entries.ts'
+import type { Neighbor } from '../neighbor-spelling.ts'
+import { limits as observationLimits } from '../observation/observation.ts'
+import { allows, locate, type Need, neighborOf, type Other, parseAll } from './need.ts'
+import { type Attachment, keyOf, type Service, type ServiceSources, Services } from './services.ts'
+
+/** A line of the history. `hostId` is that of another host that has recorded it. */
+export type Line = Flow & { readonly first?: string | undefined; readonly hostId?: string }
+
+/** The part of a denial for which one list is responsible. */
+export interface Lack {
+  readonly line: Line
+  readonly owner: Service
+  readonly direction: Direction
+  /** The network of that list, if it is known. */
+  readonly attachment: Attachment | undefined
+  /** The service at the other end. */
+  readonly other: Other | undefined
+  /** The entries to offer. An address can have several names. */
+  readonly needs: readonly Need[]
+  /** The reason for which no entry is offered. */
+  readonly obstacle?: 'other-dns-server' | undefined
+}
+
+const protocols = ['tcp', 'udp', 'sctp', 'icmp'] as const
+const proxyAddresses: readonly string[] = [dnsProxyAddress, dnsProxyAddress6]
+
+/**
+ * Returns a test of whether the current lists would repeat the denial in a line of the history, be it a connection or
+ * a lookup. A denial that no list has caused, or whose lists are unknown, always applies. Create a test for each
+ * listing, because it reads each service only once.
+ */
+export function denialTest(sources: ServiceSources): (line: Line) => boolean {
+  let services: Services | undefined
+  return (line) => {
+    if (line.verdict === 'passed') return false
+    if (line.deniedBy === undefined) return true
+    services ??= new Services(sources)
+    const known = services
+    return line.deniedBy.some((direction) => findLack(known, line, direction) !== 'allowed')
+  }
+}
+
+/** Returns what the lists still lack for some lines. */
+export function findLacks(services: Services, lines: readonly Line[]): readonly Lack[] {
+  return lines.flatMap((line) =>
+    (line.verdict === 'passed' ? [] : (line.deniedBy ?? [])).flatMap((direction) => {
+      const lack = findLack(services, line, direction)
+      return typeof lack === 'string' ? [] : lack
+    }),
+  )
+}
+
+function findLack(
+  services: Services,
+  line: Line,
+  direction: Direction,
+): Lack | 'allowed' | 'unknown' {
+  const client = () => endOf(services, line, line.from, line.src)
+  // A container chooses the name of a lookup, which must not pass for that of a service.
+  const server = () =>
+    line.protocol === 'dns' ? undefined : endOf(services, line, line.to, line.dst)
+  const own = direction === 'egress' ? client() : server()
+  if (own === undefined) return 'unknown'
+  const { service: owner, attachment } = own
+  const policy = (attachment ?? owner).lists?.policy
+  const list = policy?.[direction]
+  if (policy && (list === undefined || (policy.observes === true && line.verdict === 'refused')))
+    return 'allowed'
+  const other = direction === 'egress' ? server() : client()
+  const lack = { line, owner, direction, attachment, other, needs: [] }
+  const needs = line.protocol === 'dns' ? lookupNeeds(lack) : connectionNeeds(services, lack)
+  const entries = parseAll(list ?? [], direction)
+  if (list?.includes('any') || needs.some((need) => allows(services, entries, need)))
+    return 'allowed'
+  if (line.protocol === 'dns')
+    return { ...lack, needs: isListableName(line.dnsNames?.[0] ?? '') ? needs : [] }
+  const isBare = needs.some(({ entry }) => entry.peer.kind === 'cidr')
+  if (!isBare) return { ...lack, needs }
+  const address = direction === 'egress' ? line.dst : line.src
+  if (mayBeOfContainer(services, address) || proxyAddresses.includes(address)) return lack
+  const isOfOtherServer =
+    direction === 'egress' &&
+    locate(services, owner, address) === 'remote' &&
+    findOtherServer(entries, line.protocol, line.port) !== undefined
+  return isOfOtherServer ? { ...lack, obstacle: 'other-dns-server' } : { ...lack, needs }
+}
+
+function endOf(services: Services, line: Line, name: string, address: string): Other | undefined {
+  const service = name === address ? undefined : services.ofContainer(name, line.hostId)
+  if (service === undefined) return undefined
+  const attachment = service.attachments.find(({ network }) => hasAddress(network, address))
+  return { service, container: name, attachment }
+}
+
+function hasAddress({ subnets, subnets6 }: Network, address: string): boolean {
+  return [...subnets, ...subnets6].some(({ subnet }) => isWithin(address, subnet))
+}
+
+/** The next container may get any address of a virtual network, except that of a load balancer. */
+function mayBeOfContainer({ sources: { store } }: Services, address: string): boolean {
+  if (vipsAt(store.list('vip'), address).length > 0) return false
+  return store.list('network').some((network) => hasAddress(network, address))
+}
+
+function lookupNeeds({ line, owner, direction }: Lack): readonly Need[] {
+  return (line.dnsNames ?? []).slice(0, 1).map((name) => {
+    const entry = { peer: { kind: 'dns', name }, protocol: 'icmp', ports: undefined } as const
+    return { owner, direction, entry, isLookup: true }
+  })
+}
+
+function connectionNeeds(services: Services, lack: Lack): readonly Need[] {
+  const { line, owner, direction } = lack
+  const { port, causeCode, ingressEntry } = line
+  const isEgress = direction === 'egress'
+  if (!isEgress && ingressEntry !== undefined && isListable(ingressEntry, direction))
+    return [{ owner, direction, entry: parseEntry(ingressEntry, direction) }]
+  const protocol = protocols.find((known) => line.protocol.startsWith(known))
+  if (protocol === undefined || (protocol !== 'icmp' && port === 0)) return []
+  const [name, address] = isEgress ? [line.to, line.dst] : [line.from, line.src]
+  if (address === '' && name !== 'internet') return []
+  const isHost = address !== '' && locate(services, owner, address) === 'host'
+  // A name does not match the address of a published port.
+  const isDirect =
+    lack.other?.attachment !== undefined || lack.other?.service.attachments.length === 0
+  const other = isDirect && !isHost ? lack.other : undefined
+  const neighbor = other ? neighborOf(owner, other) : nameVip(services, owner, address)
+  if (other !== undefined && neighbor === undefined) return []
+  const isByName = causeCode === 'server-name'
+  const entries = entriesOf({
+    direction,
+    protocol,
+    ports: protocol === 'icmp' ? undefined : { first: port, last: port },
+    address,
+    keyword: address === '' ? 'internet' : isHost || name === 'host' ? 'host' : undefined,
+    neighbor,
+    dnsNames: isEgress ? line.dnsNames : [],
+    serverName: line.serverName ?? (isByName && line.connections !== undefined ? '' : undefined),
+  })
+  const mayPassCheck = !isByName && line.serverName === undefined
+  const need = { owner, direction, address: address || undefined, other, mayPassCheck }
+  return entries.map((entry) => ({ ...need, entry }))
+}
+
+/** Names the VIP of a Swarm service. */
+function nameVip({ sources }: Services, owner: Service, address: string): Neighbor | undefined {
+  const { store, names } = sources
+  for (const network of store.list('network')) {
+    const name = namedVipsOn(store, network).find((vip) => vip.address === address)?.names[0]
+    if (name === undefined) continue
+    const needsNetwork = owner.attachments.every((own) => own.network.bridge !== network.bridge)
+    return { name, network: names.get(network.id) ?? '', needsNetwork }
+  }
+  return undefined
+}
+
+/** An entry that a list lacks, with all lines that need it. */
+export interface Offer {
+  readonly need: Need
+  readonly denial: Denial
+  readonly lacks: readonly Lack[]
+}
+
+/** Combines the lacks by entry, in the order of the services. */
+export function offersOf(lacks: readonly Lack[]): readonly Offer[] {
+  const all = lacks.flatMap((lack) => lack.needs.map((need) => ({ lack, need })))
+  const listOf = ({ owner, direction }: Need) => `${keyOf(owner)} ${direction}`
+  const nameOf = (need: Need) =>
+    need.entry.peer.kind === 'dns' ? `${listOf(need)} ${need.entry.peer.name}` : ''
+  // The entry of a connection also allows its lookup.
+  const connected = new Set(all.flatMap(({ need }) => (need.isLookup ? [] : nameOf(need))))
+  const needed = withMergedClients(
+    all.filter(({ need }) => !need.isLookup || !connected.has(nameOf(need))),
+  )
+  return [...groupBy(needed, ({ need }) => `${listOf(need)} ${formatEntry(need.entry)}`)]
+    .sort(([a], [b]) => compare(a, b))
+    .flatMap(([, same]) =>
+      same.slice(0, 1).map(({ need }) => {
+        const ofNeed = same.map(({ lack }) => lack)
+        return { need, lacks: ofNeed, denial: denialOf(need, ofNeed) }
+      }),
+    )
+}
+
+/** A public server has too many clients to list, as in an observation. */
+function withMergedClients<Item extends { readonly need: Need }>(items: readonly Item[]): Item[] {
+  const merged = ({ entry }: Need): PolicyEntry => ({ ...entry, peer: { kind: 'internet' } })
+  const groups = groupBy(items, ({ need }) => {
+    const { owner, direction, entry, address = '' } = need
+    const isClient = direction === 'ingress' && entry.peer.kind === 'cidr'
+    return isClient && isPublic(hostCidr(address))
+      ? `${keyOf(owner)} ${formatEntry(merged(need))}`
+      : ''
+  })
+  return [...groups].flatMap(([key, same]) =>
+    key === '' || new Set(same.map(({ need }) => need.address)).size <= observationLimits.clients
+      ? same
+      : same.map((item) => ({
+          ...item,
+          need: { ...item.need, entry: merged(item.need), address: undefined },
+        })),
+  )
+}
+
+function denialOf({ owner, direction, entry, isLookup }: Need, lacks: readonly Lack[]): Denial {
+  const lines = lacks.map(({ line }) => line)
+  const isObserved = lines.every(({ verdict }) => verdict === 'observed')
+  const name = entry.peer.kind === 'dns' ? entry.peer.name : ''
+  // No connection follows a denied lookup. The name of an SRV record has no server.
+  const lacksPort = isLookup === true && !isObserved && !name.startsWith('_')
+  return {
+    service: owner.name,
+    direction,
+    entry: lacksPort ? name : formatEntry(entry),
+    ...(lacksPort && { lacksPort }),
+    count: lines.reduce((sum, { packets }) => sum + packets, 0),
+    unit: isLookup ? 'lookups' : 'packets',
+    first: lines.map(({ first, last }) => first ?? last).reduce((a, b) => (a < b ? a : b)),
+    last: lines.map(({ last }) => last).reduce((a, b) => (a > b ? a : b)),
+  }
+}

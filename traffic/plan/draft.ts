@@ -1,0 +1,176 @@
+/** The lists of a plan while it is made. They only gain entries. */
+import type { PlannedList, WrittenLists } from '../../api/plan.ts'
+import type { PolicyNote } from '../../api/policy.ts'
+import { escapeControls } from '../../text/escape.ts'
+import {
+  type Direction,
+  EntryError,
+  formatEntry,
+  type PolicyEntry,
+} from '../../topology/policy/entry.ts'
+import {
+  findExcess,
+  formatList,
+  isReference,
+  limits,
+  parseWords,
+} from '../../topology/policy/list.ts'
+import { checkedPortsOf, currentMeaning } from '../../topology/policy/name-check.ts'
+import { expandList } from '../../topology/policy/stored.ts'
+import { allows, type Need, parseAll } from './need.ts'
+import { keyOf, type Service, type Services } from './services.ts'
+
+/** Returns the canonical words of a list, which may be empty. @throws EntryError */
+export function canonicalList(list: readonly string[], direction: Direction): readonly string[] {
+  return list.length === 0 ? [] : parseWords(list, direction)
+}
+
+/** One list. */
+export class DraftList {
+  /** The words that it had, as they were written. */
+  readonly kept: readonly string[]
+  readonly added: { readonly entry: string; readonly reason: string }[] = []
+  readonly #services: Services
+  readonly #direction: Direction
+  #expanded: readonly string[]
+
+  /** @throws EntryError */
+  constructor(services: Services, direction: Direction, written: readonly string[]) {
+    const words = canonicalList(written, direction)
+    this.kept = words.length === 0 ? [] : written
+    this.#services = services
+    this.#direction = direction
+    this.#expanded = expandList(services.sources.store, words, direction)
+  }
+
+  /** All entries, with the stored lists expanded. */
+  get entries(): readonly PolicyEntry[] {
+    return parseAll(this.#expanded, this.#direction)
+  }
+
+  get words(): readonly string[] {
+    return [...this.kept, ...this.added.map(({ entry }) => entry)]
+  }
+
+  allows(need: Need): boolean {
+    return allows(this.#services, this.entries, need)
+  }
+
+  /** Adds a canonical word. Returns the limit that the list would exceed instead. @throws EntryError */
+  push(word: string, reason: string): string | undefined {
+    const gained = isReference(word)
+      ? expandList(this.#services.sources.store, [word], this.#direction)
+      : [word]
+    const expanded = [...new Set([...this.#expanded, ...gained])]
+    const excess =
+      formatList([...this.words, word]).length > limits.characters
+        ? `a label can have at most ${limits.characters} characters; move entries to a stored list with midonet policy set`
+        : findExcess(expanded)
+    if (excess !== undefined) return excess
+    this.#expanded = expanded
+    this.added.push({ entry: word, reason })
+    return undefined
+  }
+
+  planned(unused: readonly string[]): PlannedList {
+    return { entries: this.words, added: this.added, unused }
+  }
+}
+
+/** The lists and the notes of one service. */
+export class DraftService {
+  readonly service: Service
+  readonly lists: Partial<Record<Direction, DraftList>> = {}
+  readonly #services: Services
+  readonly #notes = new Map<string, PolicyNote>()
+
+  constructor(services: Services, service: Service) {
+    this.service = service
+    this.#services = services
+  }
+
+  get notes(): readonly PolicyNote[] {
+    return [...this.#notes.values()]
+  }
+
+  /** Gives the service those of some lists that it lacks. @throws EntryError */
+  open(written: WrittenLists | undefined): this {
+    for (const direction of ['ingress', 'egress'] as const) {
+      const list = written?.[direction]
+      try {
+        if (list !== undefined)
+          this.lists[direction] ??= new DraftList(this.#services, direction, list)
+      } catch (error) {
+        if (!(error instanceof EntryError)) throw error
+        throw new EntryError(`${this.describe(direction)}: ${error.message}`)
+      }
+    }
+    return this
+  }
+
+  describe(direction: Direction): string {
+    return `the ${direction} list of ${escapeControls(this.service.name)}`
+  }
+
+  note(code: string, message: string): void {
+    this.#notes.set(message, { code, message })
+  }
+
+  /** Adds the entry of some traffic, unless the list allows it. Returns the limit that prevents that, if any. */
+  add(need: Need, reason: string): string | undefined {
+    const list = this.lists[need.direction]
+    if (list === undefined || list.allows(need)) return undefined
+    const text = formatEntry(need.entry)
+    const warning = findWidening(this.#services, list.entries, need)
+    const excess = list.push(text, reason)
+    if (excess === undefined && warning !== undefined) this.note('ends-name-check', warning)
+    return excess
+  }
+}
+
+/** Returns a warning if an entry would end the check of the TLS server name that a listed entry makes. */
+export function findWidening(
+  services: Services,
+  entries: readonly PolicyEntry[],
+  need: Need,
+): string | undefined {
+  const { entry } = need
+  if (entry.peer.kind !== 'dns' || need.isLookup) return undefined
+  const narrow = entries.find((listed) => {
+    const checked = checkedPortsOf(listed, currentMeaning)
+    if (checked === undefined || (entry.protocol ?? 'tcp') !== 'tcp') return false
+    const first = Math.max(checked.first, entry.ports?.first ?? 1)
+    const last = Math.min(checked.last, entry.ports?.last ?? checked.last)
+    if (first > last) return false
+    const shared = {
+      ...need,
+      entry: { ...entry, protocol: 'tcp', ports: { first, last } },
+    } as const
+    const isAllowed = (mayPassCheck: boolean) =>
+      allows(services, [listed], { ...shared, mayPassCheck })
+    return isAllowed(true) && !isAllowed(false)
+  })
+  return narrow && `${formatEntry(entry)} ends the TLS server name check of ${formatEntry(narrow)}.`
+}
+
+/** The services of a plan, of any project. */
+export class Draft {
+  readonly services: Services
+  readonly #drafts = new Map<string, DraftService>()
+
+  constructor(services: Services) {
+    this.services = services
+  }
+
+  list(): readonly DraftService[] {
+    return [...this.#drafts.values()]
+  }
+
+  /** Returns the draft of a service. A new one starts from `written`. @throws EntryError */
+  of(service: Service, written = service.lists?.written): DraftService {
+    const key = keyOf(service)
+    const draft = this.#drafts.get(key) ?? new DraftService(this.services, service).open(written)
+    this.#drafts.set(key, draft)
+    return draft
+  }
+}

@@ -1,0 +1,155 @@
+/** The entries that an observation adds to the lists of a service. */
+import { allowCommand, type DeclaredService } from '../../api/plan.ts'
+import { isWithin } from '../../topology/cidr.ts'
+import { groupBy } from '../../topology/group-by.ts'
+import {
+  type Direction,
+  formatEntry,
+  type PolicyEntry,
+  parseEntry,
+} from '../../topology/policy/entry.ts'
+import { fullNote, listFor } from '../entries.ts'
+import { egressOf, type ServiceRecord } from '../observation/observation.ts'
+import { remarksOn } from '../observation/remarks.ts'
+import { mirrorOf, type NeedFinder } from './allow.ts'
+import type { Lack } from './denials.ts'
+import type { DraftService } from './draft.ts'
+import { hasService } from './need.ts'
+import { keyOf } from './services.ts'
+
+/** The number of unrelated domains on one port for which a note offers `internet`. */
+const manyDomains = 10
+
+const protocols = ['tcp', 'udp', 'sctp'] as const
+
+/** What is known about an observed service. */
+export interface Observed {
+  readonly records: readonly ServiceRecord[]
+  readonly published: DeclaredService['published']
+  /** The denials of all services since the observation has started. */
+  readonly lacks: readonly Lack[]
+  readonly needOf: NeedFinder
+}
+
+/** Gives a service both lists, with the entries that allow what it has done. */
+export function addObserved(own: DraftService, observed: Observed): void {
+  const { records, needOf } = observed
+  const owner = own.open({ ingress: [], egress: [] }).service
+  const all = (set: 'ingress' | 'lookups') => records.flatMap((record) => [...record[set]])
+  const servers = records.flatMap(egressOf)
+  for (const { code, message } of remarksOn(records)) own.note(code, message)
+  addPublished(own, observed.published, all('ingress'))
+  const isResolved = (name: string) => {
+    const entry = { peer: { kind: 'dns', name }, protocol: 'icmp', ports: undefined } as const
+    return own.lists.egress?.allows({ owner, direction: 'egress', entry, isLookup: true })
+  }
+  const add = (direction: Direction, used: readonly string[], lookups: readonly string[] = []) => {
+    const isMissing = (text: string) =>
+      !own.lists[direction]?.allows(needOf(owner, direction, text))
+    const { entries, notes } = listFor(direction, { entries: used.filter(isMissing), lookups })
+    for (const { code, message } of notes) own.note(code, message)
+    for (const text of entries) {
+      const reason = used.includes(text) ? 'observed' : 'observed lookup'
+      if (own.add(needOf(owner, direction, text), reason) !== undefined)
+        own.note(fullNote.code, fullNote.message)
+    }
+  }
+  add('ingress', all('ingress'))
+  add(
+    'egress',
+    servers,
+    all('lookups').filter((name) => !isResolved(name)),
+  )
+  addDeniedClients(own, observed.lacks)
+  noteManyDomains(own, servers)
+}
+
+/** A published port stays open, unless the user's list already decides about its clients. */
+function addPublished(
+  own: DraftService,
+  published: DeclaredService['published'],
+  clients: readonly string[],
+): void {
+  const listed = (own.lists.ingress?.entries ?? []).filter(({ peer }) => peer.kind !== 'container')
+  const used = clients.map((text) => parseEntry(text, 'ingress'))
+  const ports = published
+    .flatMap(({ port, protocol: typed, hostAddress }): PolicyEntry | [] => {
+      const protocol = protocols.find((known) => known === typed.toLowerCase())
+      const isLocal = hostAddress === '::1' || isWithin(hostAddress, '127.0.0.0/8')
+      const peer = { kind: isLocal ? 'host' : 'any' } as const
+      return protocol === undefined ? [] : { peer, protocol, ports: { first: port, last: port } }
+    })
+    .filter((entry) => !listed.some((one) => hasService(one, entry)))
+  const idle: string[] = []
+  for (const entry of asRanges(ports)) {
+    const need = { owner: own.service, direction: 'ingress', entry } as const
+    if (own.lists.ingress?.allows(need)) continue
+    const reason = entry.peer.kind === 'any' ? 'published port' : 'port published on loopback'
+    if (own.add(need, reason) !== undefined) own.note(fullNote.code, fullNote.message)
+    else if (entry.peer.kind === 'any' && !used.some((client) => hasService(entry, client)))
+      idle.push(formatEntry(entry).replace('any:', ''))
+  }
+  const text =
+    idle.length === 1
+      ? `Port ${idle[0]} had no client. It stays open, because you publish it.`
+      : `Ports ${idle.join(', ')} had no client. They stay open, because you publish them.`
+  if (idle.length > 0) own.note('published-port', text)
+}
+
+/** Joins three or more consecutive ports. Entries for `any` come first, because they cover those for `host`. */
+function asRanges(entries: readonly PolicyEntry[]): readonly PolicyEntry[] {
+  return [...groupBy(entries, ({ peer, protocol }) => `${peer.kind} ${protocol}`)]
+    .sort(([a], [b]) => (a < b ? -1 : 1))
+    .flatMap(([, same]) => {
+      const byPort = new Map(same.map((entry) => [entry.ports?.first ?? 0, entry]))
+      const sorted = [...byPort].sort(([a], [b]) => a - b)
+      const runs = groupBy([...sorted.entries()], ([at, [port]]) => String(port - at))
+      return [...runs.values()].flatMap((run) => {
+        const members = run.map(([, [, entry]]) => entry)
+        const [start] = members
+        if (start?.ports === undefined || members.length < 3) return members
+        return { ...start, ports: { ...start.ports, last: start.ports.first + members.length - 1 } }
+      })
+    })
+}
+
+/** A client whose own list denies it never arrives, so the observation lacks it. */
+function addDeniedClients(own: DraftService, lacks: readonly Lack[]): void {
+  const key = keyOf(own.service)
+  for (const { line, direction, needs } of lacks)
+    for (const need of direction === 'egress' && line.verdict === 'refused' ? needs : []) {
+      const { owner: client, other } = need
+      const mirror = other && keyOf(other.service) === key ? mirrorOf(need, other) : undefined
+      if (mirror === undefined) continue
+      if (own.add(mirror, 'denied by its own list') !== undefined)
+        own.note(fullNote.code, fullNote.message)
+      const entry = formatEntry(need.entry)
+      const project = client.project === own.service.project ? undefined : client.project
+      const remedy =
+        client.project === ''
+          ? `Add ${entry} to that list.`
+          : `Run: ${allowCommand({ service: client.name, direction, entry }, project)}`
+      own.note('denied-client', `The egress list of ${client.name} denies it. ${remedy}`)
+    }
+}
+
+/** A mail server or a feed reader contacts another domain next time. */
+function noteManyDomains(own: DraftService, servers: readonly string[]): void {
+  const { service } = own
+  const named = servers.flatMap((text) => {
+    const { peer, protocol, ports } = parseEntry(text, 'egress')
+    if (peer.kind !== 'dns' || ports === undefined) return []
+    const entry = { peer: { kind: 'internet' }, protocol, ports } as const
+    return { entry, domain: peer.name.split('.').slice(-2).join('.') }
+  })
+  for (const [text, same] of groupBy(named, ({ entry }) => formatEntry(entry))) {
+    const { size } = new Set(same.map(({ domain }) => domain))
+    const need = { owner: service, direction: 'egress', entry: parseEntry(text, 'egress') } as const
+    if (size < manyDomains || own.lists.egress?.allows(need)) continue
+    const remedy =
+      service.project === ''
+        ? `add ${text}`
+        : `run: ${allowCommand({ service: service.name, direction: 'egress', entry: text })}`
+    own.note('many-domains', `It reached ${size} unrelated domains. To allow any, ${remedy}`)
+  }
+}

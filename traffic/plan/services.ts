@@ -1,0 +1,276 @@
+/**
+ * The services that the planner knows, with their lists. A program often exits after a denial, so a service is also
+ * known by its stopped or removed containers. A container without a project counts as a service of the project ''.
+ */
+import type { DeclaredService, WrittenLists } from '../../api/plan.ts'
+import { readingsOf } from '../../driver/container/name-patterns.ts'
+import { type Container, labelsOf } from '../../driver/container/record.ts'
+import type { ContainerRecords } from '../../driver/container/records.ts'
+import type { Selector } from '../../driver/container/select.ts'
+import { DriverError } from '../../driver/error.ts'
+import { policyAsWritten } from '../../driver/model/policy/effective.ts'
+import { readPolicy } from '../../driver/model/policy/options.ts'
+import { displayName, type Names } from '../../names/names.ts'
+import { groupBy } from '../../topology/group-by.ts'
+import type { Endpoint, Network } from '../../topology/model.ts'
+import { directions, EntryError } from '../../topology/policy/entry.ts'
+import { policyInForce } from '../../topology/policy/in-force.ts'
+import type { Policy } from '../../topology/policy/list.ts'
+import { expandList } from '../../topology/policy/stored.ts'
+import type { Reader } from '../../topology/store/store.ts'
+
+/** The parts of the core from which the services are read. */
+export interface ServiceSources {
+  readonly store: Reader
+  readonly hostId: string
+  readonly names: Names
+  readonly settings: { readonly defaultEgress?: readonly string[] | undefined }
+  readonly selector: Pick<Selector, 'serviceOf'>
+  readonly containers: {
+    readonly records: Pick<
+      ContainerRecords,
+      'existing' | 'deleted' | 'services' | 'ofEndpoint' | 'rememberedOf'
+    >
+  }
+}
+
+/** Some lists as they are written, and with their stored lists expanded. */
+export interface Lists {
+  readonly written: WrittenLists
+  readonly policy: Policy
+}
+
+/** A service on one of its networks. */
+export interface Attachment {
+  readonly network: Network
+  readonly networkName: string
+  /** The name and the aliases of one container, in lower case. */
+  readonly names: readonly string[]
+  readonly lists: Lists | undefined
+}
+
+/** A service, as its most relevant container shows it. */
+export interface Service {
+  readonly project: string
+  readonly name: string
+  readonly host: string
+  /** `absent` means that none of its containers exists. */
+  readonly state: 'running' | 'stopped' | 'absent'
+  readonly attachments: readonly Attachment[]
+  /** Undefined if only the name of the service is known. */
+  readonly lists: Lists | undefined
+  /** The record of that container, if it is or was on this host. */
+  readonly container?: Container | undefined
+}
+
+/** A container of a service. */
+interface Member {
+  readonly name: string
+  readonly host: string
+  readonly key: string
+  readonly state: Service['state']
+  readonly record: Container | undefined
+  readonly endpoints: readonly Endpoint[]
+}
+
+const states: readonly Service['state'][] = ['running', 'stopped', 'absent']
+
+/** Identifies a service. No name has a slash. */
+export function keyOf({ project, name }: { project?: string | undefined; name: string }): string {
+  return `${project ?? ''}/${name}`
+}
+
+/** The services at one moment. Each is read when it is first needed. */
+export class Services {
+  readonly sources: ServiceSources
+  readonly #byKey: ReadonlyMap<string, readonly Member[]>
+  readonly #byContainer: ReadonlyMap<string, readonly Member[]>
+  readonly #declared = new Map<string, DeclaredService>()
+  readonly #projects = new Set<string>()
+  readonly #read = new Map<string, Service>()
+
+  /** The lists of `declared` services are canonical. They apply to those services that have no running container. */
+  constructor(sources: ServiceSources, project = '', declared: readonly DeclaredService[] = []) {
+    const members = membersOf(sources)
+    this.sources = sources
+    this.#byKey = groupBy(members, ({ key }) => key)
+    this.#byContainer = groupBy(members, ({ name }) => name)
+    for (const service of declared) this.#declared.set(keyOf({ ...service, project }), service)
+    for (const key of this.#keys()) this.#projects.add(key.slice(0, key.indexOf('/')))
+    for (const stored of sources.containers.records.services) this.#projects.add(stored.project)
+  }
+
+  /** Lists the services that have or had a container, or that are declared. */
+  list(project?: string): readonly Service[] {
+    return this.#keys()
+      .filter((key) => project === undefined || key.startsWith(`${project}/`))
+      .map((key) => this.#get(key))
+  }
+
+  has(project: string, name: string): boolean {
+    const key = keyOf({ project, name })
+    return this.#byKey.has(key) || this.#declared.has(key)
+  }
+
+  /** Returns a service, which need not be known. */
+  get(project: string, name: string): Service {
+    return this.#get(keyOf({ project, name }))
+  }
+
+  /** Returns the service of a container that `host` has recorded. Containers on several hosts may have its name. */
+  ofContainer(name: string, host?: string): Service | undefined {
+    const members = this.#byContainer.get(name) ?? []
+    const member = members.find((one) => one.host === (host ?? this.sources.hostId)) ?? members[0]
+    if (member !== undefined) return this.#get(member.key)
+    // The records of removed containers end with the agent.
+    const readings = readingsOf(name).filter(({ project }) => this.#projects.has(project ?? ''))
+    const reading = readings.find((one) => this.has(one.project ?? '', one.name)) ?? readings[0]
+    return reading && this.#get(keyOf(reading))
+  }
+
+  /** Returns the endpoints of a service's running containers. */
+  endpointsOf(service: Service): readonly Endpoint[] {
+    return this.#byKey.get(keyOf(service))?.flatMap(({ endpoints }) => endpoints) ?? []
+  }
+
+  #keys(): readonly string[] {
+    return [...new Set([...this.#byKey.keys(), ...this.#declared.keys()])]
+  }
+
+  #get(key: string): Service {
+    const service = this.#read.get(key) ?? this.#describe(key)
+    this.#read.set(key, service)
+    return service
+  }
+
+  #describe(key: string): Service {
+    const { sources } = this
+    const at = key.indexOf('/')
+    const [member] = this.#byKey.get(key) ?? []
+    const { host = sources.hostId, state = 'absent', record: container } = member ?? {}
+    const service = { project: key.slice(0, at), name: key.slice(at + 1), host, state, container }
+    if (member !== undefined && state === 'running') {
+      const attachments = member.endpoints.flatMap((one) => attachmentOf(sources, one))
+      return { ...service, attachments, lists: combine(attachments) }
+    }
+    const declared = this.#declared.get(key)
+    const attachments = container === undefined ? [] : formerAttachments(sources, container)
+    if (declared !== undefined) {
+      const lists = expand(sources.store, declared)
+      return { ...service, attachments: attachments.map((one) => ({ ...one, lists })), lists }
+    }
+    const labelled = container && readLists(sources, labelsOf(container))
+    return { ...service, attachments, lists: combine(attachments) ?? labelled }
+  }
+}
+
+/** Lists the containers, the most relevant first: running ones, then the newest. */
+function membersOf({ store, hostId, names, selector, containers }: ServiceSources): Member[] {
+  const { records } = containers
+  const byContainer = groupBy(
+    store.list('endpoint'),
+    ({ id, host }) => `${host}/${displayName(id, names)}`,
+  )
+  const running = [...byContainer.values()].flatMap((endpoints): Member[] =>
+    endpoints.slice(0, 1).map((endpoint) => {
+      const name = displayName(endpoint.id, names)
+      const key = keyOf(selector.serviceOf(endpoint) ?? { name })
+      const record = records.ofEndpoint(endpoint.id)
+      return { name, host: endpoint.host, key, state: 'running', record, endpoints }
+    }),
+  )
+  const runningIds = new Set(running.map(({ record }) => record?.id))
+  const former = (state: Member['state'], all: readonly Container[]) =>
+    [...new Map(all.map((record) => [record.id, record])).values()]
+      .filter(({ id }) => !runningIds.has(id))
+      .map((record): Member => {
+        const { name, service } = record
+        return { name, host: hostId, key: keyOf(service ?? { name }), state, record, endpoints: [] }
+      })
+  // A hook or a container of `docker compose run` may have other lists and aliases than its service.
+  const rankOf = ({ state, record }: Member) =>
+    2 * states.indexOf(state) + Number(record?.hook !== undefined || !!record?.compose?.isOneOff)
+  return [
+    ...running,
+    ...former('stopped', records.existing),
+    ...former('absent', records.deleted),
+  ].sort((a, b) => rankOf(a) - rankOf(b) || (b.record?.createdMs || 0) - (a.record?.createdMs || 0))
+}
+
+function attachmentOf({ store, names }: ServiceSources, endpoint: Endpoint): Attachment | [] {
+  const network = store.get('network', endpoint.network)
+  if (network === undefined) return []
+  const aliases = store.get('dockerName', endpoint.id)?.names ?? [displayName(endpoint.id, names)]
+  const { ingress, egress } = { ...endpoint.policy, ...endpoint.writtenPolicy }
+  return {
+    network,
+    networkName: displayName(network.id, names),
+    names: aliases.map((name) => name.toLowerCase()),
+    lists: {
+      written: { ...(ingress && { ingress }), ...(egress && { egress }) },
+      policy: policyInForce(store, endpoint) ?? {},
+    },
+  }
+}
+
+/** Returns the attachments that a container would have at its next start. */
+function formerAttachments(sources: ServiceSources, container: Container): readonly Attachment[] {
+  const { store, hostId, names, containers } = sources
+  return container.networks.flatMap(({ id, name, names: aliases, options }) => {
+    const network =
+      store.get('network', id) ??
+      store
+        .list('network')
+        .find((one) => (one.host ?? hostId) === hostId && names.get(one.id) === name)
+    if (network === undefined) return []
+    const given = {
+      ...labelsOf(container),
+      ...containers.records.rememberedOf(container, name),
+      ...options,
+    }
+    const lists = readLists(sources, given, network)
+    return { network, networkName: name, names: aliases.map((one) => one.toLowerCase()), lists }
+  })
+}
+
+/** Returns undefined for invalid options, with which the container cannot start. */
+function readLists(
+  { store, settings: { defaultEgress } }: ServiceSources,
+  options: Readonly<Record<string, string>>,
+  network?: Network,
+): Lists | undefined {
+  try {
+    const policy = readPolicy(options)
+    const sources = { policy, securityGroups: [], defaultEgress }
+    return expand(store, network === undefined ? policy : policyAsWritten(sources, network))
+  } catch (error) {
+    if (error instanceof DriverError) return undefined
+    throw error
+  }
+}
+
+function expand(reader: Reader, given: Policy): Lists | undefined {
+  const written: { -readonly [Key in keyof WrittenLists]: WrittenLists[Key] } = {}
+  const expanded = { ...written }
+  for (const direction of directions) {
+    const list = given[direction]
+    if (list === undefined) continue
+    written[direction] = list
+    try {
+      expanded[direction] = expandList(reader, list, direction)
+    } catch (error) {
+      if (error instanceof EntryError) return undefined
+      throw error
+    }
+  }
+  return { written, policy: { ...expanded, observes: given.observes } }
+}
+
+/** A label gives all networks the same lists. With options, the first network that has a list decides. */
+function combine(attachments: readonly Attachment[]): Lists | undefined {
+  const all = attachments.flatMap(({ lists }) => lists ?? []).reverse()
+  if (all.length === 0) return undefined
+  const merged = <Part extends keyof Lists>(part: Part): Lists[Part] =>
+    Object.assign({}, ...all.map((lists) => lists[part]))
+  return { written: merged('written'), policy: merged('policy') }
+}
