@@ -1,6 +1,6 @@
 /** The wording that `midonet inspect` and the console share. */
 import { unfilteredLabel } from '../names/option-names.ts'
-import type { Bandwidth, EndpointSummary, Flow } from './inspect-view.ts'
+import type { Bandwidth, EndpointSummary, Flow, FlowGap } from './inspect-view.ts'
 
 /** Formats a flow's protocol and port, as in `tcp 80`. */
 export function serviceText({ protocol, port }: Pick<Flow, 'protocol' | 'port'>): string {
@@ -42,6 +42,11 @@ export function destinationText(flow: NamedFlow & Pick<Flow, 'to'>): string {
   const [name, ...details] = new Set([namesOf(flow).join(' or ') || flow.to, flow.to])
   const remarks = [...details, nameRemark(flow)].filter(Boolean).join(', ')
   return `${name}${remarks && ` (${remarks})`}`
+}
+
+/** Returns whether a gap is a time in which the agent did not run. */
+export function isDowntime({ code }: FlowGap): boolean {
+  return code === 'agent-down' || code === 'agent-killed'
 }
 
 /** Summarizes a network policy, as in `ingress, egress (observe mode)`. */

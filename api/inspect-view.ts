@@ -180,10 +180,23 @@ export interface Bandwidth {
   readonly ingressKbps: number | undefined
 }
 
+/** The container at one end of a flow, as it was at the time of the traffic. */
+export interface FlowContainer {
+  readonly service?: string | undefined
+  readonly project?: string | undefined
+  /** The name of the network on which it has sent or received the packets. */
+  readonly network: string
+  /** The name of its host. Absent unless the cluster has several. */
+  readonly host?: string | undefined
+}
+
 /** The fields that are read from a line of `midonet flows`. */
 export interface Flow {
   readonly from: string
   readonly to: string
+  /** Present for an end that is a container, whose name is then in `from` or `to`. */
+  readonly fromContainer?: FlowContainer | undefined
+  readonly toContainer?: FlowContainer | undefined
   readonly src: string
   readonly dst: string
   readonly protocol: string
@@ -195,6 +208,8 @@ export interface Flow {
   readonly causeCode?: string | undefined
   /** The lists that deny the connection, or that would deny it outside observe mode. */
   readonly deniedBy?: Direction[] | undefined
+  /** Set for a denial that the current lists would no longer make. */
+  readonly isFixed?: true | undefined
   /** The entry that the ingress list lacks, if the client has used a published port of its own host. */
   readonly ingressEntry?: string | undefined
   /**
@@ -218,10 +233,15 @@ export interface Flow {
   readonly last: string
 }
 
-/** A reason for which allowed connections are missing, with the container whose connections they are, if known. */
+/** A reason for which connections are missing, with the container whose connections they are, if known. */
 export interface FlowGap {
   readonly code: string
   readonly container?: string
+  /** Set if only denied connections are missing. */
+  readonly isOfDenials?: boolean
+  /** The start and the end, in ISO 8601 and UTC. Absent if the gap concerns only this response. */
+  readonly first?: string
+  readonly last?: string
   /** With `all`, the host whose record has the gap. The code `host-missing` also has a reason. */
   readonly host?: string
   readonly reason?: string
@@ -230,6 +250,7 @@ export interface FlowGap {
 /** The response to `GET /flows`. With `all`, each flow names the host that has recorded it. */
 export interface FlowList {
   readonly flows: readonly (Flow & { readonly first?: string; readonly host?: string })[]
+  /** Whether the agent, while it ran, has lost connections in the last five minutes. */
   readonly isCut: boolean
   readonly gaps?: readonly FlowGap[]
   /** A remark for each name in the filter that is a service of several projects or hosts, or a merged address. */
@@ -257,6 +278,8 @@ export interface RecentConnections {
   readonly moreConnections: number
   /** The running hosts whose traffic is missing or only partly known. */
   readonly incompleteHosts: readonly string[]
+  /** The latest gaps in the records of all hosts. */
+  readonly gaps?: readonly FlowGap[]
 }
 
 /** A container, as `midonet inspect` and its page in the console show it. */

@@ -72,6 +72,8 @@ export interface Connection {
 /** Traffic that is missing from the stream. */
 export interface Gap extends Loss {
   readonly reason: 'overload' | 'no-sensor' | 'agent-down' | 'agent-failed'
+  /** The Unix time at which it has begun, if that was before the last second. */
+  readonly sinceMs?: number
 }
 
 /** The events of one report of the forwarder. */

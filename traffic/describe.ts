@@ -1,5 +1,6 @@
 /** The conversion of connections to lines with names and a verdict. */
 
+import type { FlowContainer } from '../api/inspect-view.ts'
 import { isWorkerDown } from '../core/worker/down.ts'
 import type { ConnectionRoute } from '../forwarder/observe/report.ts'
 import type { RoundTrip } from '../forwarder/observe/round-trip.ts'
@@ -50,6 +51,20 @@ export interface Naming {
   readonly names: Names
   readonly peers: PeerNames
   readonly recent?: RecentContainers | undefined
+  /** Describes the container of an endpoint, also shortly after its end. */
+  readonly containerOf?: (endpoint: string) => FlowContainer | undefined
+}
+
+/** The endpoints whose names a line has. */
+export type Endpoints = Readonly<Record<'from' | 'to', string | undefined>>
+
+/** Returns the fields that still name the ends of a line after their containers have gone. */
+export function containerFields(
+  { containerOf }: Naming,
+  { from, to }: Endpoints,
+): Pick<FlowLine, 'fromContainer' | 'toContainer'> {
+  const [fromContainer, toContainer] = [from, to].map((id) => (id ? containerOf?.(id) : undefined))
+  return { ...(fromContainer && { fromContainer }), ...(toContainer && { toContainer }) }
 }
 
 /** The source port of a traced request. No list depends on it. */
@@ -71,6 +86,10 @@ export async function describeVerdict(
   const ends = {
     from: peers.nameOf(client, server),
     to: peers.nameOf(server, client),
+    ...containerFields(naming, {
+      from: peers.endpointOf(client, server),
+      to: peers.endpointOf(server, client),
+    }),
     src: client.address,
     ...service,
   }
@@ -133,10 +152,8 @@ async function withBothLists(
 }
 
 /** Describes queries that the DNS proxy has denied. */
-export function describeLookup(
-  { reader, names, recent }: Naming,
-  lookup: DeniedLookup,
-): Description {
+export function describeLookup(naming: Naming, lookup: DeniedLookup): Description {
+  const { reader, names, recent } = naming
   const endpoint = recent?.endpoint(lookup.endpoint)
   const { peer } = lookup
   const reversed = reversedAddress(lookup.name)
@@ -150,6 +167,7 @@ export function describeLookup(
   return {
     from: displayName(lookup.endpoint, names),
     to: reversed === undefined ? lookup.name || 'other names' : `the name of ${reversed}`,
+    ...containerFields(naming, { from: lookup.endpoint, to: undefined }),
     src: (endpoint && addressesOfEndpoint(endpoint)[0]) ?? '',
     dst: '',
     protocol: 'dns',
@@ -167,8 +185,9 @@ export interface RouteDescription {
   readonly laterLegs: readonly AtPort[]
   /** The entries that have allowed its first packet. */
   readonly entries: readonly AllowingEntry[]
-  /** The endpoints whose names the line has. */
-  readonly endpoints: Readonly<Record<'from' | 'to', string | undefined>>
+  readonly endpoints: Endpoints
+  /** The port that receives its packets, also behind a VIP. */
+  readonly receiver: string | undefined
 }
 
 /** Describes a connection that this host's datapath has forwarded. The host or another host may still deny it. */
@@ -231,7 +250,8 @@ export async function describeRoute(
     from: peers.endpointOf(from, to),
     to: vip === undefined && line.to === named ? peers.endpointOf(to, from) : undefined,
   }
-  return { line, endpoints, entries, laterLegs: places }
+  const containers = containerFields(naming, endpoints)
+  return { line: { ...line, ...containers }, endpoints, receiver, entries, laterLegs: places }
 }
 
 function allowingFields(

@@ -124,7 +124,7 @@ export function sightingsOf(
 
 /** Returns whether a gap may hide connections of an endpoint. Those of a client also belong to its servers. */
 export function isHiddenBy(
-  { recent }: SightingDependencies,
+  { recent }: Pick<SightingDependencies, 'recent'>,
   { port, of }: Gap,
   endpoint: string,
 ): boolean {

@@ -10,7 +10,7 @@ function open(t: ExecutionContext): FlowHistory {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-history-'))
   const scope = new Scope()
   t.teardown(() => scope.close().finally(() => rmSync(folder, { recursive: true })))
-  return new FlowHistory(scope, { name: 'history', file: join(folder, 'flows'), writeMs: 60_000 })
+  return new FlowHistory(scope, { name: 'history', file: join(folder, 'flows') })
 }
 
 function line(from: string, to: string, port: number, src = '10.0.0.2'): FlowLine {
@@ -47,7 +47,7 @@ test('the file grows only by what is new, and gives the next agent the same line
   const [file, clock] = [join(folder, 'flows'), new VirtualClock()]
   const start = () => {
     const scope = new Scope({ clock, print: () => {} })
-    return new FlowHistory(scope, { name: 'history', file, writeMs: 5_000 })
+    return new FlowHistory(scope, { name: 'history', file })
   }
   const countLines = () => readFileSync(file, 'utf8').split('\n').length - 1
   const history = start()
@@ -59,13 +59,18 @@ test('the file grows only by what is new, and gives the next agent the same line
     await clock.advance(2_000)
   }
   t.true(countLines() <= 100 + 3_600_000 / limits.repeatMs)
+  history.add(line('app', 'db', 7))
+  const before = countLines()
   history.add(line('app', 'db', 443))
-  await clock.advance(5_000)
+  await clock.advance(0)
+  t.is(countLines(), before + 1, 'a new line is written at once, without the counts of others')
+  await clock.advance(limits.repeatMs)
   t.is(statSync(file).ino, ino)
   // A crash may leave half a line, which must not swallow the next one.
   appendFileSync(file, '{"from":')
   const next = start()
-  t.deepEqual(next.list(), history.list())
+  const byPort = (of: FlowHistory) => of.list().toSorted((a, b) => a.port - b.port)
+  t.deepEqual(byPort(next), byPort(history))
   for (let round = 0; round < 10; round++) {
     for (let port = 0; port < limits.kept; port++) next.add(line(`c${round}`, 'db', port))
     await clock.advance(5_000)

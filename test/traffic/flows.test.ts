@@ -16,6 +16,7 @@ import test from 'ava'
 import type { Scope } from '../../runtime/scope.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Connection } from '../../traffic/connection.ts'
+import { Gaps } from '../../traffic/history/gaps.ts'
 import { type FlowLine, limits } from '../../traffic/history/history.ts'
 import { chooseFlows } from '../../traffic/history/list.ts'
 import { FlowLog, limits as logLimits } from '../../traffic/history/log.ts'
@@ -64,11 +65,13 @@ async function recordIn(
   const store = await storeWithRule()
   return new TrafficRecord(scope, {
     stateDir,
+    gaps: new Gaps(scope, { stateDir, runDir: stateDir }),
     trace: worldOf(store, forwarderOf(store)),
     names: new Map(),
     selector: selectorOf(store),
     namesSettled: async () => {},
     onDenied() {},
+    onUsed() {},
     ...more,
   })
 }
@@ -271,10 +274,10 @@ test('a history that cannot be written is a problem until a write succeeds', asy
   const traffic = await recordIn(scope, stateDir)
   traffic.add({ gaps: [], connections: [denial(1)] })
   await traffic.settled()
-  await clock.advance(recordLimits.deniedWriteMs)
+  await clock.advance(5_000)
   t.deepEqual(await codesOf(scope), ['file-write-failed'])
   rmSync(draft, { recursive: true })
-  await clock.advance(recordLimits.deniedWriteMs)
+  await clock.advance(5_000)
   t.deepEqual(await codesOf(scope), [])
   t.like(await flowsOf(await recordIn(scope, stateDir)), [{ port: 1001 }])
 })
@@ -293,7 +296,7 @@ test('a history that cannot be read is not overwritten', async (t) => {
   const scope = scopeOf(t, { clock })
   const traffic = await recordIn(scope, stateDir)
   traffic.add({ gaps: [], connections: [denial(1)] })
-  await clock.advance(2 * recordLimits.deniedWriteMs)
+  await clock.advance(10_000)
   t.deepEqual(await codesOf(scope), ['file-read-failed'])
   renameSync(`${file}.kept`, file)
   await scope.health.check()
@@ -301,13 +304,17 @@ test('a history that cannot be read is not overwritten', async (t) => {
   t.is(JSON.parse(readFileSync(file, 'utf8')).packets, 4)
 })
 
-test('reports beyond the bound of the queue are reported as lost', async (t) => {
+test('many small reports wait for a slow inspection, and only those beyond the bound are lost', async (t) => {
   const scope = scopeOf(t)
-  const traffic = await recordIn(scope, folder())
-  for (let n = 0; n < recordLimits.waiting + 5; n++)
-    traffic.add({ gaps: [], connections: [denial(n)] })
-  t.is((await flowsOf(traffic)).length, recordLimits.waiting)
-  t.deepEqual(traffic.gaps.list(), [{ code: 'agent-failed' }])
+  const stateDir = folder()
+  const gaps = new Gaps(scope, { stateDir, runDir: stateDir })
+  const traffic = await recordIn(scope, folder(), { gaps, namesSettled: () => setImmediate() })
+  const report = () => traffic.add({ gaps: [], connections: [denial(1, { packets: 1 })] })
+  for (let n = 0; n < recordLimits.waiting; n++) report()
+  t.deepEqual(gaps.list(), [])
+  for (let n = 0; n < 5; n++) report()
+  t.like(await flowsOf(traffic), [{ packets: recordLimits.waiting }])
+  t.like(gaps.list(), [{ code: 'agent-failed' }])
   t.regex(scope.warnings.join('\n'), /^[^\n]*some connections are missing[^\n]*$/)
 })
 

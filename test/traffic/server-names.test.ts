@@ -8,6 +8,7 @@ import { formatFlows } from '../../cli/midonet/flow-view.ts'
 import type { SeenServerName } from '../../forwarder/tls/seen-names.ts'
 import { RecentContainers } from '../../policy/recent.ts'
 import { Scope } from '../../runtime/scope.ts'
+import { Gaps } from '../../traffic/history/gaps.ts'
 import { limits as historyLimits } from '../../traffic/history/history.ts'
 import { TrafficRecord } from '../../traffic/history/record.ts'
 import { firstLines, limits, repeatsNames } from '../../traffic/history/server-names.ts'
@@ -43,17 +44,20 @@ async function hostOf(t: ExecutionContext, stateDir = directoryOf(t)) {
   const root = scopeOf(t)
   const startAgent = () => {
     const scope = new Scope(root)
+    const gaps = new Gaps(scope, { stateDir, runDir: stateDir })
     const record = new TrafficRecord(scope, {
       stateDir,
+      gaps,
       trace: worldOf(store, forwarderOf(store)),
       names,
       recent,
       selector: selectorOf(store),
       namesSettled: async () => {},
       onDenied() {},
+      onUsed() {},
     })
     new TrafficStream(scope, reports, recent).watch((events) => record.add(events))
-    return { scope, record }
+    return { scope, record, gaps }
   }
   let agent = startAgent()
   let nowMs = Date.now() - 60_000
@@ -73,7 +77,7 @@ async function hostOf(t: ExecutionContext, stateDir = directoryOf(t)) {
     reports,
     flows,
     seen,
-    gaps: () => agent.record.gaps.list(),
+    gaps: () => agent.gaps.list().map(({ first, last, ...gap }) => gap),
     /** Returns the destination, the connections and the packets of each line. */
     lines: async (filter?: FlowFilter) =>
       (await flows(filter))

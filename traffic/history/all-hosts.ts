@@ -17,6 +17,8 @@ export const linesMax = 1_000
 type List = (filter: FlowFilter) => Promise<FlowList>
 type Line = FlowList['flows'][number] & { readonly host: string }
 
+const text = z.string().exactOptional()
+
 const topic = {
   name: 'flows',
   query: requests.flows.omit({ all: true }).extend({
@@ -24,10 +26,17 @@ const topic = {
     dropped: z.boolean().optional(),
   }),
   answer: z.object({
-    flows: z.array(
-      flowSchema.extend({ first: z.string().exactOptional(), peers: z.number().exactOptional() }),
+    flows: z.array(flowSchema.extend({ first: text, peers: z.number().exactOptional() })),
+    isCut: z.boolean().exactOptional(),
+    gaps: z.array(
+      z.object({
+        code: z.string(),
+        container: text,
+        isOfDenials: z.boolean().exactOptional(),
+        first: text,
+        last: text,
+      }),
     ),
-    gaps: z.array(z.object({ code: z.string(), container: z.string().exactOptional() })),
   }),
 }
 
@@ -57,16 +66,19 @@ export function acrossHosts(
     const lines = records.flatMap(({ host, answer }) =>
       answer.flows.map((flow) => ({ ...flow, host })),
     )
-    return { ...own, flows: combine(lines), isCut: gaps.length > 0, gaps }
+    const isCut =
+      records.some(({ answer }) => answer.isCut) || gaps.some(({ last }) => last === undefined)
+    return { ...own, flows: combine(lines), isCut, gaps }
   }
 }
 
-function truncate({ flows, gaps = [] }: FlowList): Pick<FlowList, 'flows' | 'gaps'> {
+function truncate({ flows, isCut, gaps = [] }: FlowList): Omit<FlowList, 'notes'> {
   const kinds = groupBy(flows, ({ verdict }) => String(verdict === 'passed'))
   const kept = new Set([...kinds.values()].flatMap((lines) => firstLines(lines, linesMax)))
   const latest = flows.filter((flow) => kept.has(flow))
   return {
     flows: latest,
+    isCut,
     gaps: latest.length < flows.length ? [...gaps, { code: 'truncated' }] : gaps,
   }
 }

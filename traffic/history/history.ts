@@ -1,6 +1,8 @@
 /** A bounded history of connections with resolved names, which is persisted across restarts. */
 
+import type { FlowContainer } from '../../api/inspect-view.ts'
 import { fromJsonLines, LineFile, readIfExists } from '../../files/file.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
 import { largest } from '../../runtime/offenders.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
@@ -14,7 +16,7 @@ export const limits = {
   /** Beyond this number, the container with the most connections loses its own instead. */
   share: 250,
   keptMs: 7 * 24 * 3_600_000,
-  /** The delay before further packets of a known connection are written. A crash loses only their count. */
+  /** The delay before further packets of an active connection are written. A crash loses only their count. */
   repeatMs: 600_000,
   /** The time by which a line may be ahead of the clock. */
   aheadMs: 1_000,
@@ -25,6 +27,9 @@ export interface FlowLine {
   /** The container name or the address, or `several` in an aggregated record. */
   readonly from: string
   readonly to: string
+  /** Present for an end that is a container. The lines of earlier releases lack them. */
+  readonly fromContainer?: FlowContainer
+  readonly toContainer?: FlowContainer
   /** The addresses. They are empty in an aggregated record. */
   readonly src: string
   readonly dst: string
@@ -39,6 +44,8 @@ export interface FlowLine {
   readonly causeCode?: string
   /** The lists that deny the connection, or that would deny it outside observe mode. */
   readonly deniedBy?: Direction[]
+  /** Set for a denial that the current lists would no longer make. It is never stored. */
+  readonly isFixed?: true
   /** The entry that the ingress list lacks, if the client has used a published port of its own host. */
   readonly ingressEntry?: string
   /**
@@ -73,23 +80,24 @@ export interface FlowHistorySettings {
   /** The name of the loop that writes the file. */
   readonly name: string
   readonly file: string
-  /** The maximum delay before a new connection is written. */
-  readonly writeMs: number
 }
 
 /** The most recent connections of one kind. */
 export class FlowHistory {
   readonly #file: StateFile
-  readonly #writeMs: number
+  readonly #repeatLoop: Loop
   /** The longest-idle connection comes first, here and in each set of `#byOwner`. */
   readonly #flows = new Map<string, FlowLine>()
   readonly #byOwner = new Map<string, Set<string>>()
-  /** The packets that the file lacks. Loading adds up the lines of a connection, so they are appended. */
+  /**
+   * The packets that the file lacks. Loading adds up the lines of a connection, so they are appended: those in `#due`
+   * at once, and the further packets of active connections after `limits.repeatMs`.
+   */
   readonly #unsaved = new Map<string, FlowLine>()
+  readonly #due = new Set<string>()
 
-  constructor(scope: Scope, { name, file, writeMs }: FlowHistorySettings) {
+  constructor(scope: Scope, { name, file }: FlowHistorySettings) {
     const lines = new LineFile(file, limits.kept)
-    this.#writeMs = writeMs
     this.#file = new StateFile(scope, {
       name,
       what: 'the traffic history',
@@ -103,10 +111,25 @@ export class FlowHistory {
         for (const flow of [...values, ...newer]) this.#merge(flow)
       },
       save: () => {
-        lines.write([...this.#unsaved.values()], () => this.#oldestFirst())
-        this.#unsaved.clear()
+        let written = [...this.#due]
+        lines.write(
+          written.flatMap((name) => this.#unsaved.get(name) ?? []),
+          () => {
+            written = [...this.#unsaved.keys()]
+            return this.#oldestFirst()
+          },
+        )
+        for (const name of written) this.#unsaved.delete(name)
+        this.#due.clear()
       },
     })
+    const saveAll = () => {
+      this.#due.clear()
+      for (const name of this.#unsaved.keys()) this.#due.add(name)
+      if (this.#due.size > 0) this.#file.saveWithin(0)
+    }
+    this.#repeatLoop = scope.loop({ name: `${name}-counts`, firstMs: idle, pass: saveAll })
+    scope.onClose(saveAll)
   }
 
   /** Returns the connections, the most recently updated first. */
@@ -124,7 +147,12 @@ export class FlowHistory {
     const unsaved = sumOf(this.#unsaved.get(name), flow)
     this.#unsaved.delete(name)
     this.#unsaved.set(name, unsaved)
-    this.#file.saveWithin(this.#flows.has(name) ? limits.repeatMs : this.#writeMs)
+    const idleMs = Date.parse(flow.last) - Date.parse(this.#flows.get(name)?.last ?? '')
+    if (idleMs < limits.repeatMs) this.#repeatLoop.within(limits.repeatMs)
+    else {
+      this.#due.add(name)
+      this.#file.saveWithin(0)
+    }
     return this.#merge(flow)
   }
 
@@ -147,6 +175,7 @@ export class FlowHistory {
     const [oldest = ''] = largest(this.#byOwner, limits.share)?.[1] ?? this.#flows.keys()
     this.#remove(oldest)
     this.#unsaved.delete(oldest)
+    this.#due.delete(oldest)
   }
 
   #remove(name: string): void {
@@ -166,7 +195,11 @@ export function isAhead({ last }: FlowLine): boolean {
 function sumOf(before: FlowLine | undefined, flow: FlowLine): FlowLine {
   if (before === undefined) return flow
   const last = before.last > flow.last && !isAhead(before) ? before.last : flow.last
-  const sum = { ...flow, first: before.first, last, packets: before.packets + flow.packets }
+  // The last packets of a container can be reported after its labels are forgotten.
+  const { fromContainer, toContainer } = before
+  const ends = { ...(fromContainer && { fromContainer }), ...(toContainer && { toContainer }) }
+  const packets = before.packets + flow.packets
+  const sum = { ...ends, ...flow, first: before.first, last, packets }
   if (flow.connections === undefined) return sum
   return { ...sum, connections: (before.connections ?? 0) + flow.connections }
 }

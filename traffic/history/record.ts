@@ -3,20 +3,22 @@
 import { join } from 'node:path'
 import { LRUCache } from 'lru-cache'
 import type { FlowFilter } from '../../api/diagnostics.ts'
-import type { Selected } from '../../api/inspect-view.ts'
-import type { Selector } from '../../driver/container/select.ts'
+import type { FlowContainer, Selected } from '../../api/inspect-view.ts'
+import { type Selector, serviceFields } from '../../driver/container/select.ts'
 import { limits as trafficLimits } from '../../forwarder/observe/traffic.ts'
 import { isDoctorsFlow } from '../../names/doctor-names.ts'
 import { displayName, type Names } from '../../names/names.ts'
 import type { RecentContainers } from '../../policy/recent.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
+import { hostNamer } from '../../topology/host-name.ts'
 import { withInfrastructure } from '../../trace/between.ts'
 import type { TraceDependencies } from '../../trace/dependencies.ts'
 import { errorMessage, hasCode, reportedElsewhere } from '../../values/error.ts'
 import type { Connection, TrafficEvents } from '../connection.ts'
 import type { DeniedLookup } from '../denied-lookups.ts'
 import {
+  containerFields,
   type Description,
   describeLookup,
   describeRoute,
@@ -26,19 +28,17 @@ import {
   withEntryOfName,
 } from '../describe.ts'
 import { PeerNames } from '../peer-name.ts'
-import { Gaps } from './gaps.ts'
+import type { Gaps } from './gaps.ts'
 import { FlowHistory, type FlowLine } from './history.ts'
 import { chooseFlows, containersIn } from './list.ts'
 import { asMerged, mergedNote } from './merged.ts'
 import { NameQuota, serverNameFields } from './server-names.ts'
+import type { EntryUse } from './usage.ts'
 
 /** The limits of the record. */
 export const limits = {
-  /** The delays before new connections are written. Allowed ones are more frequent, and matter less. */
-  deniedWriteMs: 5_000,
-  allowedWriteMs: 60_000,
-  /** The number of reports that wait to be described. */
-  waiting: 64,
+  /** The number of connections and lookups that wait to be described. The route of one takes about 5 kB. */
+  waiting: 4_096,
   /** The interval of the warnings about losses. */
   lossMs: 60_000,
   /** The time by which a report of a connection's later leg can be newer than that of its first leg. */
@@ -50,25 +50,27 @@ export const limits = {
 /** The dependencies of the record. */
 export interface TrafficRecordDependencies {
   readonly stateDir: string
+  readonly gaps: Gaps
   readonly trace: TraceDependencies
   readonly names: Names
-  readonly selector: Pick<Selector, 'findPast'>
+  readonly selector: Pick<Selector, 'findPast' | 'serviceOf'>
   /** Resolves when `names` has the containers that are starting. They send packets before Docker names them. */
   readonly namesSettled: () => Promise<void>
   /** The source of the DNS names of addresses. */
   readonly recent?: RecentContainers
   /** Receives each updated record of a denied connection, and the number of new packets. */
   readonly onDenied: (flow: FlowLine, packets: number) => void
+  /** Receives each use of an entry of an endpoint's list. */
+  readonly onUsed: (endpoint: string, use: EntryUse) => void
 }
 
-interface Known extends Pick<RouteDescription, 'line' | 'endpoints' | 'entries'> {
+interface Known extends Pick<RouteDescription, 'line' | 'endpoints' | 'receiver' | 'entries'> {
   /** The `legOf` of the packets that the host returns to the datapath. */
   readonly laterLegs: readonly string[]
 }
 
 /** Describes the events of the stream in their order, and keeps their history. */
 export class TrafficRecord {
-  readonly gaps: Gaps
   readonly #scope: Scope
   readonly #dependencies: TrafficRecordDependencies
   readonly #allowed: FlowHistory
@@ -85,18 +87,15 @@ export class TrafficRecord {
   constructor(scope: Scope, dependencies: TrafficRecordDependencies) {
     const { stateDir } = dependencies
     this.#scope = scope
-    this.gaps = new Gaps(scope.clock)
     this.#nameQuota = new NameQuota(scope.clock)
     this.#dependencies = dependencies
     this.#allowed = new FlowHistory(scope, {
       name: 'flows-allowed-file',
       file: join(stateDir, 'allowed-traffic'),
-      writeMs: limits.allowedWriteMs,
     })
     this.#denied = new FlowHistory(scope, {
       name: 'flows-denied-file',
       file: join(stateDir, 'refused-traffic'),
-      writeMs: limits.deniedWriteMs,
     })
     // This step precedes the last write of the histories.
     scope.onClose(() => this.settled())
@@ -127,7 +126,9 @@ export class TrafficRecord {
   }
 
   add({ connections, gaps }: TrafficEvents): void {
-    for (const gap of gaps) this.gaps.add(gap, this.#dependencies.names.get(gap.port))
+    const { gaps: recorded, names } = this.#dependencies
+    recorded.noteRecording()
+    for (const gap of gaps) recorded.add(gap, names.get(gap.port))
     this.#enqueue(connections, (connection, naming) =>
       this.#record(withinQuota(connection), naming),
     )
@@ -141,7 +142,7 @@ export class TrafficRecord {
 
   /** Reports that some traffic is missing from the record. */
   noteLoss(reason: string): void {
-    this.gaps.add({ port: '', of: 'sent', reason: 'agent-failed' }, undefined)
+    this.#dependencies.gaps.add({ port: '', of: 'sent', reason: 'agent-failed' }, undefined)
     if (this.#scope.clock.now() - this.#lostMs < limits.lossMs) return
     this.#lostMs = this.#scope.clock.now()
     this.#scope.warn(`some connections are missing from midonet flows: ${reason}`)
@@ -156,10 +157,11 @@ export class TrafficRecord {
     const { trace, recent, namesSettled } = this.#dependencies
     const { reader } = trace
     const names = withInfrastructure(reader, this.#dependencies.names)
-    const naming = { reader, names, peers: new PeerNames(reader, names), recent }
+    const containerOf = (endpoint: string) => this.#containerOf(endpoint)
+    const naming = { reader, names, peers: new PeerNames(reader, names), recent, containerOf }
     // The wait for names overlaps with the earlier reports. Without a name, a line has the address.
     const named = namesSettled().catch(reportedElsewhere)
-    this.#waiting++
+    this.#waiting += items.length
     void this.#queue.take('', async () => {
       await named
       for (const item of items)
@@ -169,14 +171,27 @@ export class TrafficRecord {
           // The worker refuses to trace from a port that has been deleted meanwhile, which is no fault.
           if (!hasCode(error, 'REFUSED')) this.noteLoss(errorMessage(error))
         }
-      this.#waiting--
+      this.#waiting -= items.length
     })
+  }
+
+  #containerOf(id: string): FlowContainer | undefined {
+    const { trace, recent, names, selector } = this.#dependencies
+    const endpoint = recent?.endpoint(id) ?? trace.reader.get('endpoint', id)
+    if (endpoint === undefined) return undefined
+    const isCluster = trace.reader.list('host').length > 1
+    return {
+      ...serviceFields(selector.serviceOf(endpoint)),
+      network: recent?.names(endpoint.network)[0] ?? displayName(endpoint.network, names),
+      ...(isCluster && { host: hostNamer(trace.reader)(endpoint.host) }),
+    }
   }
 
   async #record(connection: Connection, naming: Naming): Promise<void> {
     const { client, server, port, path, verdict, cause, merged, dnsNames, lastMs } = connection
     const known = path && (await this.#describePath(path, naming))
     if (known !== undefined && isDoctorsFlow(known.line)) return
+    this.#noteUse(connection, known, known?.entries)
     if (!this.#admits(connection)) return
     for (const leg of known?.laterLegs ?? []) this.#laterLegs.set(leg, lastMs)
     // A connection to a published port crosses the datapath twice, and its first leg has the line.
@@ -192,9 +207,21 @@ export class TrafficRecord {
     if (dnsNames.length > 0) line = { ...line, dnsNames: [...dnsNames] }
     line = { ...line, ...serverNameFields(connection) }
     line = withEntryOfName(naming, client.port, line, known?.entries ?? [])
+    if (line.serverName !== undefined) this.#noteUse(connection, known, line.allowingEntries)
     // The sensor has the packets of a silent connection.
     const packets = line.isUnattributed && connection.hello ? 0 : connection.packets
     this.#add(merged === undefined ? line : asMerged(line, merged), { ...connection, packets })
+  }
+
+  #noteUse(
+    { client, lastMs }: Connection,
+    known: Known | undefined,
+    entries: Known['entries'] = [],
+  ): void {
+    for (const { direction, entry } of entries) {
+      const endpoint = direction === 'egress' ? client.port : known?.receiver
+      if (endpoint) this.#dependencies.onUsed(endpoint, { direction, entry, lastMs })
+    }
   }
 
   /** Notes a gap if server names that have passed get no line. The line of their address still has their packets. */
@@ -202,7 +229,8 @@ export class TrafficRecord {
     const { client, server, verdict, hello } = connection
     const isAggregated = hello !== undefined && server.address === ''
     const isAdmitted = isAggregated ? verdict !== 'allowed' : this.#nameQuota.admits(connection)
-    if (!isAdmitted) this.gaps.note('too-many-names', this.#dependencies.names.get(client.port))
+    const { gaps, names } = this.#dependencies
+    if (!isAdmitted) gaps.noteNames(names.get(client.port))
     return isAdmitted
   }
 
@@ -212,18 +240,12 @@ export class TrafficRecord {
   ): Promise<Known | undefined> {
     if (route === undefined) {
       const known = this.#known.get(id)
-      return known && withCurrentNames(known, naming.names)
+      return known && withCurrentNames(known, naming)
     }
     this.#known.delete(id)
-    const { line, endpoints, entries, laterLegs } = await describeRoute(
-      naming,
-      this.#dependencies.trace,
-      route,
-    )
+    const { laterLegs, ...described } = await describeRoute(naming, this.#dependencies.trace, route)
     const known = {
-      line,
-      endpoints,
-      entries,
+      ...described,
       laterLegs: laterLegs.map(({ port, packet }) =>
         legOf(port, packet.src, packet.dst, packet.dstPort),
       ),
@@ -248,14 +270,20 @@ export class TrafficRecord {
 }
 
 /** A new name of a container does not change its paths, so the worker does not send them again. */
-function withCurrentNames(known: Known, names: Names): Known {
+function withCurrentNames(known: Known, naming: Naming): Known {
+  const { names } = naming
   const nameOf = (end: 'from' | 'to') => {
     const endpoint = known.endpoints[end]
     return endpoint !== undefined && names.has(endpoint)
       ? displayName(endpoint, names)
       : known.line[end]
   }
-  return { ...known, line: { ...known.line, from: nameOf('from'), to: nameOf('to') } }
+  const [from, to] = [nameOf('from'), nameOf('to')]
+  if (from === known.line.from && to === known.line.to) return known
+  return {
+    ...known,
+    line: { ...known.line, ...containerFields(naming, known.endpoints), from, to },
+  }
 }
 
 /** Aggregates the denied server names beyond a container's quota, which could otherwise displace its other denials. */
@@ -272,7 +300,9 @@ function asObserved(
   observed: Description,
 ): Description {
   const { from, to, dst, port } = line
-  if (line.verdict === 'passed') return { ...observed, from, to, dst, port }
+  // The path has the names of the ends, and a VIP is not the container behind it.
+  const { fromContainer, toContainer, ...verdict } = observed
+  if (line.verdict === 'passed') return { ...line, ...verdict, from, to, dst, port }
   const deniedBy = [...new Set([...(observed.deniedBy ?? []), ...(line.deniedBy ?? [])])]
   return { ...line, ...(deniedBy.length > 0 && { deniedBy }) }
 }
