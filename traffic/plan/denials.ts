@@ -1,5 +1,5 @@
 /** The recorded denials that the lists would repeat, and the entries that would end them. */
-import type { Flow } from '../../api/inspect-view.ts'
+import type { Flow, FlowContainer } from '../../api/inspect-view.ts'
 import type { Denial } from '../../api/plan.ts'
 import { namedVipsOn } from '../../driver/model/swarm/service-ids.ts'
 import { findOtherServer } from '../../policy/decision.ts'
@@ -21,8 +21,8 @@ import { limits as observationLimits } from '../observation/observation.ts'
 import { allows, locate, type Need, neighborOf, type Other, parseAll } from './need.ts'
 import { type Attachment, keyOf, type Service, type ServiceSources, Services } from './services.ts'
 
-/** A line of the history. `hostId` is that of another host that has recorded it. */
-export type Line = Flow & { readonly first?: string | undefined; readonly hostId?: string }
+/** A line of the history. */
+export type Line = Flow & { readonly first?: string | undefined }
 
 /** The part of a denial for which one list is responsible. */
 export interface Lack {
@@ -73,14 +73,14 @@ function findLack(
   line: Line,
   direction: Direction,
 ): Lack | 'allowed' | 'unknown' {
-  const client = () => endOf(services, line, line.from, line.src)
+  const client = () => endOf(services, line.from, line.src, line.fromContainer)
   // A container chooses the name of a lookup, which must not pass for that of a service.
   const server = () =>
-    line.protocol === 'dns' ? undefined : endOf(services, line, line.to, line.dst)
+    line.protocol === 'dns' ? undefined : endOf(services, line.to, line.dst, line.toContainer)
   const own = direction === 'egress' ? client() : server()
   if (own === undefined) return 'unknown'
   const { service: owner, attachment } = own
-  const policy = (attachment ?? owner).lists?.policy
+  const policy = (attachment?.lists ?? owner.lists)?.policy
   const list = policy?.[direction]
   if (policy && (list === undefined || (policy.observes === true && line.verdict === 'refused')))
     return 'allowed'
@@ -103,11 +103,28 @@ function findLack(
   return isOfOtherServer ? { ...lack, obstacle: 'other-dns-server' } : { ...lack, needs }
 }
 
-function endOf(services: Services, line: Line, name: string, address: string): Other | undefined {
-  const service = name === address ? undefined : services.ofContainer(name, line.hostId)
+function endOf(
+  services: Services,
+  name: string,
+  address: string,
+  recorded: FlowContainer | undefined,
+): Other | undefined {
+  const { store, names } = services.sources
+  const { project = '', service: serviceName = name } = recorded ?? {}
+  const isKnown = recorded !== undefined && services.has(project, serviceName)
+  // The lines that version 0.3.0 has stored have only the name, and a peer that is not a container has its address.
+  const byName = isKnown || name === address ? undefined : services.ofContainer(name)
+  const service = byName ?? (recorded && services.get(project, serviceName))
   if (service === undefined) return undefined
   const attachment = service.attachments.find(({ network }) => hasAddress(network, address))
-  return { service, container: name, attachment }
+  if (attachment !== undefined || recorded === undefined)
+    return { service, container: name, attachment }
+  const networkName = recorded.network
+  const network = store
+    .list('network')
+    .find((one) => names.get(one.id) === networkName && hasAddress(one, address))
+  const former = network && { network, networkName, names: [], lists: undefined }
+  return { service, container: name, attachment: former }
 }
 
 function hasAddress({ subnets, subnets6 }: Network, address: string): boolean {
@@ -139,9 +156,7 @@ function connectionNeeds(services: Services, lack: Lack): readonly Need[] {
   if (address === '' && name !== 'internet') return []
   const isHost = address !== '' && locate(services, owner, address) === 'host'
   // A name does not match the address of a published port.
-  const isDirect =
-    lack.other?.attachment !== undefined || lack.other?.service.attachments.length === 0
-  const other = isDirect && !isHost ? lack.other : undefined
+  const other = isHost || ingressEntry !== undefined ? undefined : lack.other
   const neighbor = other ? neighborOf(owner, other) : nameVip(services, owner, address)
   if (other !== undefined && neighbor === undefined) return []
   const isByName = causeCode === 'server-name'

@@ -142,9 +142,10 @@ export function isNamed(
   const isShadowed = owner.project !== '' && services.has(owner.project, peer.name)
   if (!isOwn && isShadowed && peer.network === undefined) return false
   // The networks of a service without a container are unknown.
-  if (service.attachments.length === 0 || owner.attachments.length === 0)
+  const candidates = attachment ? [attachment] : service.attachments
+  if (candidates.length === 0 || owner.attachments.length === 0)
     return isByService && (isOwn || peer.network !== undefined)
-  return (attachment ? [attachment] : service.attachments).some(
+  return candidates.some(
     (one) =>
       (isByService || one.names.includes(peer.name)) &&
       (peer.network === undefined
@@ -178,6 +179,6 @@ export function neighborOf(owner: Service, { service, attachment }: Other): Neig
       network: reached.networkName,
       needsNetwork: shared === undefined || (!isOwn && project !== ''),
     }
-  const isUnknown = service.attachments.length === 0 || owner.attachments.length === 0
+  const isUnknown = candidates.length === 0 || owner.attachments.length === 0
   return isUnknown && isOwn ? { name, network: '', needsNetwork: false } : undefined
 }

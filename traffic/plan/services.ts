@@ -3,7 +3,6 @@
  * known by its stopped or removed containers. A container without a project counts as a service of the project ''.
  */
 import type { DeclaredService, WrittenLists } from '../../api/plan.ts'
-import { readingsOf } from '../../driver/container/name-patterns.ts'
 import { type Container, labelsOf } from '../../driver/container/record.ts'
 import type { ContainerRecords } from '../../driver/container/records.ts'
 import type { Selector } from '../../driver/container/select.ts'
@@ -27,10 +26,7 @@ export interface ServiceSources {
   readonly settings: { readonly defaultEgress?: readonly string[] | undefined }
   readonly selector: Pick<Selector, 'serviceOf'>
   readonly containers: {
-    readonly records: Pick<
-      ContainerRecords,
-      'existing' | 'deleted' | 'services' | 'ofEndpoint' | 'rememberedOf'
-    >
+    readonly records: Pick<ContainerRecords, 'existing' | 'deleted' | 'ofEndpoint' | 'rememberedOf'>
   }
 }
 
@@ -86,7 +82,6 @@ export class Services {
   readonly #byKey: ReadonlyMap<string, readonly Member[]>
   readonly #byContainer: ReadonlyMap<string, readonly Member[]>
   readonly #declared = new Map<string, DeclaredService>()
-  readonly #projects = new Set<string>()
   readonly #read = new Map<string, Service>()
 
   /** The lists of `declared` services are canonical. They apply to those services that have no running container. */
@@ -96,8 +91,6 @@ export class Services {
     this.#byKey = groupBy(members, ({ key }) => key)
     this.#byContainer = groupBy(members, ({ name }) => name)
     for (const service of declared) this.#declared.set(keyOf({ ...service, project }), service)
-    for (const key of this.#keys()) this.#projects.add(key.slice(0, key.indexOf('/')))
-    for (const stored of sources.containers.records.services) this.#projects.add(stored.project)
   }
 
   /** Lists the services that have or had a container, or that are declared. */
@@ -117,15 +110,11 @@ export class Services {
     return this.#get(keyOf({ project, name }))
   }
 
-  /** Returns the service of a container that `host` has recorded. Containers on several hosts may have its name. */
-  ofContainer(name: string, host?: string): Service | undefined {
+  /** Returns the service of a container's name. */
+  ofContainer(name: string): Service | undefined {
     const members = this.#byContainer.get(name) ?? []
-    const member = members.find((one) => one.host === (host ?? this.sources.hostId)) ?? members[0]
-    if (member !== undefined) return this.#get(member.key)
-    // The records of removed containers end with the agent.
-    const readings = readingsOf(name).filter(({ project }) => this.#projects.has(project ?? ''))
-    const reading = readings.find((one) => this.has(one.project ?? '', one.name)) ?? readings[0]
-    return reading && this.#get(keyOf(reading))
+    const member = members.find(({ host }) => host === this.sources.hostId) ?? members[0]
+    return member && this.#get(member.key)
   }
 
   /** Returns the endpoints of a service's running containers. */

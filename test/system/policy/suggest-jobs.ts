@@ -7,6 +7,7 @@ const roundTrip = { files: ['system/policy/round-trip'] }
 export const jobs: readonly Job[] = [
   { ...roundTrip, variant: 'fixed', shards: ['default'] },
   { ...roundTrip, shards: ['soaks', 'search'], needs: ['conda-compose', 'docker-trixie'] },
+  { name: 'policy-plan', files: ['system/policy/plan'], shards: ['features'] },
   { ...suggest, shards: ['faults'], needs: ['docker-sid'] },
   { ...suggest, shards: ['optional'], ...against('docker', 'trixie', ['docker-sid']) },
   { ...suggest, shards: ['optional'], ...against('docker', 'sid') },
