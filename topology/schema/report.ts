@@ -12,11 +12,28 @@ export const reportLimits = {
   sessions: 100,
   refused: 100,
   allowed: 200,
+  gaps: 20,
 } as const
 
 const text = z.string()
 const count = z.number()
 const direction = z.enum(['ingress', 'egress'])
+
+const flowContainer = z.object({
+  service: text.optional(),
+  project: text.optional(),
+  network: text,
+  host: text.optional(),
+})
+
+/** A time in which the record of a host is incomplete. */
+export const flowGapSchema = z.object({
+  code: text,
+  container: text.exactOptional(),
+  isOfDenials: z.boolean().exactOptional(),
+  first: text.exactOptional(),
+  last: text.exactOptional(),
+})
 
 /** A line of `midonet flows`. */
 export const flowSchema = z.object({
@@ -36,6 +53,9 @@ export const flowSchema = z.object({
   causeCode: text.optional(),
   deniedBy: z.array(direction).optional(),
   allowingEntries: z.array(z.object({ direction, entry: text })).optional(),
+  fromContainer: flowContainer.optional(),
+  toContainer: flowContainer.optional(),
+  isFixed: z.literal(true).optional(),
   packets: count,
   last: text,
 })
@@ -84,6 +104,7 @@ export const hostReportSchema = z.strictObject({
     allowed: z.array(flowSchema).max(reportLimits.allowed),
     /** Whether `allowed` and `refused` together contain all of the host's flows. */
     isComplete: z.boolean(),
+    gaps: z.array(flowGapSchema).max(reportLimits.gaps).optional(),
   }),
   /** These two fields are always empty. Agents of host format 9 require them. */
   talks: z.array(z.object({ src: text, dst: text, protocol: text, port: count })),
