@@ -1,9 +1,9 @@
 /** Schemas of Docker's plugin requests. Unknown fields are ignored, because newer engines send more. */
 import { z } from 'zod'
-import { formatIpv6, parseIp, parseIpv6 } from '../packet/address.ts'
 import { everyAddress, everyIpv4 } from '../topology/published.ts'
 import { describeInvalidField } from '../values/error.ts'
 import { DriverError } from './error.ts'
+import { readHostAddress } from './model/ports/host-address.ts'
 
 /** Docker's ids: 64 hexadecimal digits, or 25 letters and digits for Swarm's networks. */
 const id = z
@@ -120,18 +120,6 @@ export function readPortMap(
     hostPortEnd: Math.max(entry.HostPort, entry.HostPortEnd ?? 0),
     port: entry.Port,
   }))
-}
-
-/** Returns the canonical form of a host address. @throws DriverError code `INVALID_OPTION` */
-export function readHostAddress(text: string): string {
-  if (parseIp(text) !== undefined) return text
-  const ipv6 = parseIpv6(text)
-  if (ipv6 !== undefined) return formatIpv6(ipv6)
-  const what = `midonet: a port cannot be published on ${text}`
-  throw new DriverError(
-    'INVALID_OPTION',
-    `${what}; use an address of this host, or omit the address`,
-  )
 }
 
 /**

@@ -1,5 +1,6 @@
 /** Options of Docker's built-in drivers on MidoNet networks. */
 import test from 'ava'
+import { acceptsBridgeOption } from '../../driver/model/options/docker-option.ts'
 import {
   type Agent,
   contents,
@@ -131,7 +132,11 @@ test('the interface prefix is passed to Docker', async (t) => {
 })
 
 const rejected = [
-  ['com.docker.network.bridge.name', 'br0', /org\.midonet\.bridge=NAME/],
+  [
+    'com.docker.network.bridge.name',
+    'br0',
+    /br0: MidoNet creates no Linux bridge [^;]*; remove this option$/,
+  ],
   ['com.docker.network.bridge.enable_ip_masquerade', 'false', /use --internal/],
   ['com.docker.network.bridge.gateway_mode_ipv4', 'routed', /publish ports with -p/],
   ['com.docker.network.bridge.gateway_mode_ipv6', 'isolated', /needs --internal/],
@@ -160,6 +165,18 @@ for (const [key, value, message] of rejected)
     await t.throwsAsync(create(agent, { [key]: value }), { message })
     t.deepEqual(contents(agent.store), [])
   })
+
+test('the options of a bridge network are judged without an agent', (t) => {
+  const accepts = (key: string, value: string, internal?: boolean) =>
+    acceptsBridgeOption(`com.docker.network.${key}`, value, internal)
+  // The others depend on the host or on the network's subnets.
+  for (const [key, value] of rejected.filter(([name]) => !/\.host_ipv/.test(name)))
+    t.false(acceptsBridgeOption(key, value), key)
+  t.false(accepts('driver.mtu', '500'))
+  t.true(accepts('driver.mtu', '1400'))
+  t.true(accepts('bridge.enable_icc', 'false'))
+  t.true(accepts('bridge.gateway_mode_ipv6', 'isolated', true))
+})
 
 test('options that match the default behaviour are accepted', async (t) => {
   const agent = await startAgent(t)

@@ -21,7 +21,8 @@ import { clusterMtu } from '../../../topology/tunnel.ts'
 import { DriverError } from '../../error.ts'
 import { bypassesGroups, deleteEndpoint } from '../endpoint/endpoint.ts'
 import { checkRates, readRates } from '../endpoint/rate.ts'
-import { limits, type NetworkOptions } from '../options/options.ts'
+import { mtuRange } from '../options/docker-option.ts'
+import type { NetworkOptions } from '../options/options.ts'
 import { putVipNames } from '../policy/peers.ts'
 import { namedVipsOn } from '../swarm/service-ids.ts'
 import { bridgeOfLink, clearIdleLinks, findIdleLinks, putLink } from './gateway-link.ts'
@@ -81,7 +82,7 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
     subnets6: [...plan.subnets6],
     internal: plan.options.internal,
     gatewayMode: plan.options.gatewayMode,
-    mtu: Math.min(mtuOf(draft, plan), (isNeutron && bridge.device.mtu) || limits.mtuMax),
+    mtu: Math.min(mtuOf(draft, plan), (isNeutron && bridge.device.mtu) || mtuRange.max),
     options: { ...plan.options.given },
   }
   if (isNeutron) checkNeutronNetwork(draft, network)
@@ -105,7 +106,7 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
 function mtuOf(draft: Draft, { options }: NetworkPlan): number {
   const isRequested = Object.keys(options.given).some((key) => key.endsWith('mtu'))
   const fits = isRequested ? undefined : clusterMtu(draft)
-  return fits === undefined ? options.mtu : Math.min(Math.max(fits, limits.mtuMin), limits.mtuMax)
+  return fits === undefined ? options.mtu : Math.min(Math.max(fits, mtuRange.min), mtuRange.max)
 }
 
 function networksOnRouter(reader: Reader, router: string | undefined): readonly Network[] {

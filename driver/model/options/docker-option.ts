@@ -13,7 +13,7 @@ import { everyAddress } from '../../../topology/published.ts'
 import { sourceAddressKeys } from '../../../topology/source-address.ts'
 import type { Reader } from '../../../topology/store/store.ts'
 import { DriverError } from '../../error.ts'
-import { readHostAddress } from '../../request.ts'
+import { readHostAddress } from '../ports/host-address.ts'
 
 const docker = 'com.docker.network.'
 const bridge = `${docker}bridge.`
@@ -53,9 +53,7 @@ const checks: Readonly<Record<string, Check>> = {
   // Docker implements these options itself.
   [`${docker}advertise_addr_nmsgs`]: () => undefined,
   [`${docker}advertise_addr_ms`]: () => undefined,
-  [`${bridge}name`]: unsupported(
-    'MidoNet creates no Linux bridge; name the virtual bridge with -o org.midonet.bridge=NAME',
-  ),
+  [`${bridge}name`]: unsupported('MidoNet creates no Linux bridge that could have this name'),
   [`${bridge}enable_ip_masquerade`]: only(
     true,
     'egress traffic is always masqueraded; use --internal to disable egress',
@@ -103,6 +101,24 @@ export function checkDockerOptions(
     const what = `midonet: option ${key}=${String(value).slice(0, 80)}`
     throw new DriverError('INVALID_OPTION', `${what}: ${problem}`)
   }
+}
+
+/** The range of a network's MTU. */
+export const mtuRange = { min: 576, max: 65_535 } as const
+
+/** Returns whether a text is a valid MTU. */
+export function isMtu(value: string): boolean {
+  return /^\d{1,5}$/.test(value) && Number(value) >= mtuRange.min && Number(value) <= mtuRange.max
+}
+
+/** Returns whether a network keeps working with an option of Docker's bridge driver after it has moved to MidoNet. */
+export function acceptsBridgeOption(key: string, value: string, internal = false): boolean {
+  // MidoNet checks its own options when it creates the network.
+  if (key.startsWith('org.midonet.')) return true
+  if (key === dockerKeys.mtu) return isMtu(value)
+  // Docker's bridge ignores this option, but MidoNet would demand encrypted tunnels.
+  const check = Object.hasOwn(checks, key) && key !== 'encrypted' ? checks[key] : undefined
+  return check !== undefined && check(value, { internal, gatewayMode: 'virtual' }) === undefined
 }
 
 /** Checks that all tunnels are encrypted if a new network asks for that. @throws DriverError */

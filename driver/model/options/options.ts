@@ -22,6 +22,8 @@ import {
   checkDockerEndpointOptions,
   checkDockerOptions,
   dockerKeys,
+  isMtu,
+  mtuRange,
   unknownOption,
 } from './docker-option.ts'
 
@@ -65,8 +67,6 @@ const poolKeys = [`${prefix}space`, networkNameKey]
 
 /** Limits and defaults of option values. */
 export const limits = {
-  mtuMin: 576,
-  mtuMax: 65_535,
   mtuDefault: 1500,
   groupsMax: 16,
   allowedAddressesMax: 64,
@@ -255,9 +255,8 @@ function readBridge(given: Readonly<Record<string, string>>): string | undefined
 
 function readMtu(key: string, value: string | undefined): number {
   if (value === undefined) return limits.mtuDefault
-  const mtu = Number(value)
-  if (/^\d{1,5}$/.test(value) && mtu >= limits.mtuMin && mtu <= limits.mtuMax) return mtu
-  const range = `${limits.mtuMin} to ${limits.mtuMax}`
+  if (isMtu(value)) return Number(value)
+  const range = `${mtuRange.min} to ${mtuRange.max}`
   throw new DriverError('INVALID_OPTION', `midonet: ${key} must be a number of bytes, ${range}`)
 }
 
