@@ -1,5 +1,6 @@
 /** Stored lists and `midonet policy show` as a feature of the agent. */
 
+import { amendmentRoutes } from '../api/amendment.ts'
 import { ApiError } from '../api/error.ts'
 import { policyRoutes, releaseRoutes } from '../api/policy.ts'
 import type { Routes } from '../api/routes.ts'
@@ -43,6 +44,10 @@ export function startPolicy(
       (docker.containers ?? []).map((listed) => withRecord(containers.records, listed)),
     isOwnNetwork: (id) => docker.isOwnNetwork(id),
     closuresOf: (id) => containers.closures.problemsOf(id),
+    unlabelledOf: (endpoint) => {
+      const record = containers.records.ofEndpoint(endpoint)
+      return record && containers.amendments.unlabelledOf(record)
+    },
   }
   const show = async (name: string | undefined) => {
     await docker.refresh()
@@ -70,6 +75,7 @@ export function startPolicy(
   const routes: Routes = (app) => {
     policyRoutes(show)(app)
     releaseRoutes(release)(app)
+    amendmentRoutes((request) => containers.amendments.amend(request))(app)
     storedListRoutes(lists)(app)
   }
   return { routes }

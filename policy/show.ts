@@ -1,5 +1,6 @@
 /** The policies in force, with the current members of each entry. */
 
+import type { WrittenLists } from '../api/plan.ts'
 import type { EntryInForce, PolicyInForce } from '../api/policy.ts'
 import type { Exposure } from '../driver/container/exposure.ts'
 import { type Selector, serviceFields } from '../driver/container/select.ts'
@@ -44,6 +45,14 @@ export interface ShowDependencies {
   /** The decisions about those containers by id, and the problems of their interfaces of other drivers. */
   readonly exposures: ReadonlyMap<string, Exposure>
   readonly closuresOf: (container: string) => readonly Problem[]
+  /** Returns the entries that an amendment has added to the labels of a local endpoint's container. */
+  readonly unlabelledOf?: (endpoint: string) => WrittenLists | undefined
+}
+
+/** A policy with its difference from the container's labels. */
+export interface ShownPolicy extends PolicyInForce {
+  /** For each amended list, the entries that the label lacks. Only the container's host knows them. */
+  readonly unlabelled?: WrittenLists
 }
 
 type Matches = NonNullable<EntryInForce['matches']>
@@ -54,7 +63,7 @@ const { compare } = new Intl.Collator('en', { numeric: true })
 export function listPolicies(
   dependencies: ShowDependencies,
   name?: string,
-): readonly PolicyInForce[] {
+): readonly ShownPolicy[] {
   const { reader, names, selector } = dependencies
   const hostName = hostNamer(reader)
   const owners = new Map<string, ReadonlyMap<string, string>>()
@@ -76,7 +85,7 @@ export function listPolicies(
   const configs = new Map(
     containers.flatMap(({ endpoints: own, config }) => own.map(({ id }) => [id, config])),
   )
-  const policies = endpoints.flatMap((endpoint): PolicyInForce[] => {
+  const policies = endpoints.flatMap((endpoint): ShownPolicy[] => {
     const { id, policy } = endpoint
     const network = reader.get('network', endpoint.network)
     if (network === undefined) return []
@@ -102,7 +111,7 @@ export function listPolicies(
         ...(unfiltered.has(id) && { interface: 'unfiltered' }),
         ...(policy?.ingress !== undefined && { ingress: describe('ingress') }),
         ...(policy?.egress !== undefined && { egress: describe('egress') }),
-        ...sourcesOf(endpoint),
+        ...sourcesOf(endpoint, dependencies.unlabelledOf?.(id)),
         ...warningsOf(findListProblems(reader, endpoint, container, facts)),
       },
     ]
@@ -112,14 +121,16 @@ export function listPolicies(
   )
 }
 
-function sourcesOf({
-  writtenPolicy: written,
-}: Endpoint): Pick<PolicyInForce, 'storedLists' | 'isHostDefault'> {
+function sourcesOf(
+  { writtenPolicy: written }: Endpoint,
+  unlabelled: WrittenLists | undefined,
+): Pick<ShownPolicy, 'storedLists' | 'isHostDefault' | 'unlabelled'> {
   const ingress = referencesIn(written?.ingress)
   const egress = referencesIn(written?.egress).filter((name) => jobOfNetwork(name) === undefined)
   return {
     ...(ingress.length + egress.length > 0 && { storedLists: { ingress, egress } }),
     ...(written?.isHostDefault && { isHostDefault: true }),
+    ...(unlabelled && { unlabelled }),
   }
 }
 

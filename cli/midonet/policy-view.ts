@@ -2,6 +2,7 @@
 
 import type { EntryInForce, PolicyInForce } from '../../api/policy.ts'
 import { policyOptionNames, unfilteredLabel } from '../../names/option-names.ts'
+import type { ShownPolicy } from '../../policy/show.ts'
 import { joinLines } from '../../text/escape.ts'
 import { table } from '../../text/table.ts'
 import { groupBy } from '../../topology/group-by.ts'
@@ -22,7 +23,7 @@ const modeTexts = {
 } as const
 
 /** Formats policies as one section for each container and network. `name` is the filter. */
-export function formatPolicies(policies: readonly PolicyInForce[], name?: string): string {
+export function formatPolicies(policies: readonly ShownPolicy[], name?: string): string {
   if (policies.length === 0)
     return name === undefined
       ? `no container has a policy; give one the label ${policyOptionNames.ingress} or ${policyOptionNames.egress}`
@@ -48,9 +49,22 @@ export function formatPolicies(policies: readonly PolicyInForce[], name?: string
     const rows = mode === 'none' ? [] : table(first, rest)
     const warnings = (policy.warnings ?? []).map(({ message }) => `warning: ${message}`)
     const notes = policy.isHostDefault ? ["the egress list is the host's default"] : []
-    return joinLines([title, ...[...rows, ...notes, ...warnings].map((row) => `  ${row}`)])
+    return joinLines([
+      title,
+      ...[...rows, ...notes, ...amendmentTexts(policy), ...warnings].map((row) => `  ${row}`),
+    ])
   })
   return sections.join('\n\n')
+}
+
+function amendmentTexts({ unlabelled = {} }: ShownPolicy): readonly string[] {
+  return directions.flatMap((direction) => {
+    const entries = unlabelled[direction]
+    if (entries === undefined) return []
+    return entries.length === 0
+      ? `the ${direction} list is narrower than the container's label`
+      : `the container's ${direction} label lacks ${entries.join(' ')}`
+  })
 }
 
 function checkText({ entry, checkedPorts }: EntryInForce): string {

@@ -4,6 +4,7 @@ import type { DriverState } from '../context.ts'
 import type { KnownEngine } from '../engine/known-engine.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import type { Sandboxes } from '../sandboxes.ts'
+import { Amendments, type DnsSettings } from './amendments.ts'
 import { startChecks } from './checks.ts'
 import { Closures } from './closures.ts'
 import { DockerDirectory } from './directory.ts'
@@ -27,6 +28,8 @@ export interface ContainersDependencies {
   readonly root: string
   readonly sandboxes: Sandboxes
   readonly sandboxLinks: SandboxLinks
+  /** Returns Docker's DNS settings, which depend on these parts. */
+  readonly dns: () => DnsSettings
 }
 
 /** The started parts. */
@@ -38,6 +41,7 @@ export interface Containers {
   readonly examiner: Examiner
   readonly closures: Closures
   readonly selector: Selector
+  readonly amendments: Amendments
   /** Lets the services of a project, or one of them, run without the lists that they had. Returns their names. */
   release(project: string, service: string | undefined): Promise<readonly string[]>
   /** Returns the networks on which the container of an endpoint is open on purpose. */
@@ -60,11 +64,14 @@ export function startContainers(scope: Scope, dependencies: ContainersDependenci
   const pending = new PendingEndpoints(scope, { ...shared, state, identifier })
   const links = dependencies.sandboxLinks
   const closures = new Closures(scope, { ...shared, directory, sandboxes, links })
-  const notes = startChecks(scope, shared)
+  const reconsider = () => Promise.all([pending.run(), closures.run()])
+  const amendments = new Amendments({ ...shared, state, dns: dependencies.dns, reconsider })
+  const checks = startChecks(scope, shared)
+  const notes = () => [...checks(), ...amendments.notes()]
   const selector = new Selector({ reader: store, names: docker.names, records })
   const release = async (project: string, service: string | undefined) => {
     const names = examiner.services.release(project, service)
-    await Promise.all([pending.run(), closures.run()])
+    await reconsider()
     return names
   }
   const unfilteredOf = async (endpoint: string) => {
@@ -80,6 +87,7 @@ export function startContainers(scope: Scope, dependencies: ContainersDependenci
     examiner,
     closures,
     selector,
+    amendments,
     release,
     unfilteredOf,
     notes,

@@ -14,17 +14,17 @@ import { declaredBy, exposureOf, type Subject } from './exposure.ts'
 import { type HookSources, withServiceLabels } from './hook.ts'
 import { gatewayBridge, interfacesOf } from './interfaces.ts'
 import { filterLabels } from './label-keys.ts'
+import { readingsOf } from './name-patterns.ts'
 import {
   type Attachment,
   type Container,
-  composeMarks,
   isOfOldCompose,
   labelsOf,
   type Options,
   passingCompose,
 } from './record.ts'
 import type { ContainerRecords } from './records.ts'
-import { lostOptions, protectionsOf } from './remembered.ts'
+import { isEmpty, lostOptions, protectionsOf } from './remembered.ts'
 import { ServiceLists } from './service-lists.ts'
 
 /** The limits of the examination. */
@@ -64,10 +64,7 @@ export class Examiner {
     this.services = new ServiceLists({
       records,
       report: state.report,
-      isOfCompose: async ({ image, compose }) => {
-        const labels = await docker.client.imageLabels(image)
-        return labels !== undefined && labels[composeMarks.service] !== compose?.hash
-      },
+      isOfCompose: (container) => this.prove(container),
     })
   }
 
@@ -96,13 +93,22 @@ export class Examiner {
     return orAfter(limits.waitMs, this.#summaries.load(references), undefined, this.#scope.clock)
   }
 
-  /** Decides about a container. With `isUrgent`, no request goes to a Docker that is starting or overdue. */
-  async examine(record: Container, isUrgent = false): Promise<Examined> {
+  /**
+   * Decides about a container. With `isUrgent`, no request goes to a Docker that is starting or overdue. `amended`
+   * are lists that replace those of its labels.
+   */
+  async examine(
+    record: Container,
+    isUrgent = false,
+    amended = this.#dependencies.records.amendedOf(record.id),
+  ): Promise<Examined> {
     const maySend = !isUrgent || (!this.isOverdue && !this.#dependencies.directory.mayBeStarting)
-    const [labelled] = await Promise.all([
+    const [given, isOfCompose] = await Promise.all([
       record.hook === undefined ? this.#label(record, isUrgent) : this.#labelHook(record, isUrgent),
+      maySend ? this.prove(record) : this.#dependencies.records.isOfCompose(record),
       maySend && this.loadNetworks(record.networks),
     ])
+    const labelled = withAmended(given, amended)
     const { container, originOf, imageFailure } = labelled
     const subject = this.#subjectOf(labelled)
     const declared = declaredBy(subject)
@@ -113,10 +119,11 @@ export class Examiner {
     const hasOptions = record.networks.every(
       (attachment) => this.optionsOf(attachment) !== undefined,
     )
-    if (hasOptions && imageFailure === undefined && maySend)
+    if (hasOptions && imageFailure === undefined && maySend && isEmpty(amended))
       void this.services.note(container, declared)
     const isUncertain =
       imageFailure?.isTemporary === true ||
+      isOfCompose === undefined ||
       record.networks.some((network) => !this.#summaries.isKnown(network))
     return {
       container,
@@ -140,6 +147,25 @@ export class Examiner {
     const labels = await this.#readImage(container)
     if ('failure' in labels) return labels.failure
     return void this.#dependencies.records.compare(container, labels.labels)
+  }
+
+  /** Returns whether Compose, and not the image, has set the labels of a service. Undefined if Docker has failed. */
+  async prove(container: Container): Promise<boolean | undefined> {
+    const { records } = this.#dependencies
+    const { id, name, service, unproven = {} } = container
+    const known = records.isOfCompose(container)
+    if (known !== undefined) return known
+    const image = await this.#readImage(container)
+    if ('failure' in image && image.failure.isTemporary) return undefined
+    // Without the image, only the name can confirm the labels.
+    const isOfCompose =
+      'labels' in image
+        ? Object.entries(unproven).some(([key, value]) => image.labels[key] !== value)
+        : readingsOf(name).some(
+            (one) => one.project === service?.project && one.name === service?.name,
+          )
+    records.setOfCompose(id, isOfCompose)
+    return isOfCompose
   }
 
   /** Waits for a request that never rejects. */
@@ -180,6 +206,7 @@ export class Examiner {
       ...this.#dependencies,
       store: this.#dependencies.state.store,
       examine: (container) => this.examine(container, isUrgent),
+      prove: (container) => this.prove(container),
       imageLabelsOf: async (container) => {
         const image = await this.#readImage(container)
         return 'labels' in image ? image.labels : undefined
@@ -211,6 +238,16 @@ export class Examiner {
     return own.length === 0 || hasPolicy
       ? undefined
       : { code: 'compose-too-old', container: container.name, required: passingCompose }
+  }
+}
+
+function withAmended(labelled: Labelled, amended: Options): Labelled {
+  if (isEmpty(amended)) return labelled
+  const { container, originOf } = labelled
+  return {
+    ...labelled,
+    container: { ...container, labels: { ...container.labels, ...amended } },
+    originOf: (label) => (label in amended ? 'user' : originOf(label)),
   }
 }
 

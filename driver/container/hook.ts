@@ -13,6 +13,8 @@ export interface HookSources {
   readonly records: Pick<ContainerRecords, 'get' | 'put' | 'existing'>
   readonly directory: Pick<DockerDirectory, 'read'>
   readonly examine: (container: Container) => Promise<Examined>
+  /** Returns whether Compose has created a container, or undefined if that is unknown. */
+  readonly prove: (container: Container) => Promise<boolean | undefined>
   /** Returns the labels of a container's image, or undefined if they are unknown. */
   readonly imageLabelsOf: (container: Container) => Promise<Options | undefined>
 }
@@ -20,9 +22,9 @@ export interface HookSources {
 /** Adds the labels of its service to a hook, or the reason why it lacks them. */
 export async function withServiceLabels(sources: HookSources, own: Labelled): Promise<Labelled> {
   const hook = own.container
-  const original = findOriginal(sources, hook)
-  if (original === undefined) return (await lacksLabels(sources, hook)) ? refused(own) : own
-  const { originOf, imageFailure, exposure } = await sources.examine(original)
+  const record = findOriginal(sources, hook)
+  if (record === undefined) return (await lacksLabels(sources, hook)) ? refused(own) : own
+  const { container: original, originOf, imageFailure, exposure } = await sources.examine(record)
   // Observe mode needs the DNS proxy, which the hook may lack. It must not keep the service from starting.
   const isTrial =
     exposure.restricted.length === 0 &&
@@ -54,14 +56,11 @@ function findOriginal({ records, directory }: HookSources, hook: Container): Con
 }
 
 /** Returns whether a container that Compose has created for the service has a label that the hook lacks. */
-async function lacksLabels(
-  { records, imageLabelsOf }: HookSources,
-  hook: Container,
-): Promise<boolean> {
+async function lacksLabels({ records, prove }: HookSources, hook: Container): Promise<boolean> {
   const hasMore = (other: Container) =>
     isOfService(other, hook) && Object.keys(other.labels).some((label) => !(label in hook.labels))
   for (const other of records.existing.filter(hasMore))
-    if ((await imageLabelsOf(other))?.[composeMarks.service] !== other.compose?.hash) return true
+    if ((await prove(other)) !== false) return true
   return false
 }
 

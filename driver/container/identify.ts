@@ -194,8 +194,9 @@ export class Identifier {
     const hasLostFilter = (remembered: Options) =>
       filterLabels.some((key) => key in lostOptions(remembered, options ?? {}))
     const mayBeFiltered = records.stored.some(
-      ({ isLabelled, remembered }) =>
+      ({ isLabelled, amended, remembered }) =>
         isLabelled === true ||
+        amended !== undefined ||
         remembered.some(
           (entry) => entry.network === (name ?? entry.network) && hasLostFilter(entry.options),
         ),

@@ -21,7 +21,7 @@ export interface InventoryDependencies {
   readonly docker: DockerMirror
   readonly records: ContainerRecords
   readonly directory: DockerDirectory
-  readonly examiner: Pick<Examiner, 'compare'>
+  readonly examiner: Pick<Examiner, 'compare' | 'prove'>
 }
 
 /** Adds new containers to the records, and removes the deleted ones. */
@@ -70,7 +70,7 @@ export class Inventory {
     const container = known ?? directory.read(id) ?? (await this.#describe(id))
     if (container === undefined) return
     if (known === undefined) records.put(container)
-    await examiner.compare(container)
+    await Promise.all([examiner.compare(container), examiner.prove(container)])
   }
 
   async #readAll(): Promise<void> {
@@ -99,7 +99,8 @@ export class Inventory {
       if (described !== undefined && records.get(id)?.name !== name) records.put(described)
     }
     const container = records.get(id)
-    if (container !== undefined) await examiner.compare(container)
+    if (container !== undefined)
+      await Promise.all([examiner.compare(container), examiner.prove(container)])
   }
 
   async #describe(id: string): Promise<Container | undefined> {

@@ -70,7 +70,7 @@ interface Outcome {
   readonly awaits?: 'docker' | 'topology'
   /** Set if the endpoint's options are unknown, so that there is no decision. */
   readonly isUndecided?: boolean
-  /** The endpoints that the container had at the time. */
+  /** The endpoints and the amended lists that the container had at the time. */
   readonly among?: string
 }
 
@@ -86,7 +86,7 @@ export class PendingEndpoints {
   readonly #dependencies: PendingDependencies
   readonly #findings: Findings
   readonly #loop: Loop
-  /** The last results by endpoint id. Labels never change, so an endpoint is decided again only for another network. */
+  /** The last results by endpoint id. An endpoint is decided again only for another network or an amendment. */
   readonly #outcomes = new Map<string, Outcome>()
 
   constructor(scope: Scope, dependencies: PendingDependencies) {
@@ -105,7 +105,7 @@ export class PendingEndpoints {
     scope.onCheck(() => this.#loop.run())
   }
 
-  /** Decides about the closed endpoints again. Never rejects. */
+  /** Decides about the closed and the amended endpoints again. Never rejects. */
   run(): Promise<void> {
     return this.#loop.run()
   }
@@ -151,8 +151,13 @@ export class PendingEndpoints {
 
   #isDue({ id, container }: Listed): boolean {
     const outcome = this.#outcomes.get(id)
-    const isCurrent = outcome?.among === endpointsOf(container) && outcome.awaits === undefined
+    const isCurrent = outcome?.among === this.#stateOf(container) && outcome.awaits === undefined
     return !isCurrent || isHeld(this.#dependencies.state.store, id)
+  }
+
+  #stateOf({ id, endpoints }: DockerContainer): string {
+    const amended = this.#dependencies.records.amendedOf(id)
+    return JSON.stringify([endpoints.map((endpoint) => endpoint.id).sort(), amended])
   }
 
   /** The wait for labels and the wait for lost options have separate codes. */
@@ -170,10 +175,13 @@ export class PendingEndpoints {
     const { state, identifier, examiner } = this.#dependencies
     const { store, locks } = state
     const before = store.get('endpoint', id)
+    const among = this.#stateOf(container)
     const owner = before && (await identifier.ofListed(before, container, network))
     await locks.take(id, async () => {
       const endpoint = store.get('endpoint', id)
-      if (owner === undefined || endpoint === undefined) return
+      // An amendment has outdated the owner. It runs the loop again.
+      if (owner === undefined || endpoint === undefined || among !== this.#stateOf(container))
+        return
       const { options } = owner
       // The options of any other endpoint were applied by the agent that has created it.
       const isInDoubt =
@@ -186,7 +194,6 @@ export class PendingEndpoints {
         : options === undefined
           ? { problems: [], awaits: 'docker', isUndecided: true }
           : await this.#apply(endpoint, { ...owner, options })
-      const among = endpointsOf(container)
       const awaits = owner.isUncertain && ({ awaits: 'docker' } as const)
       this.#outcomes.set(id, { isUndecided: false, among, ...awaits, ...outcome })
     })
@@ -237,10 +244,6 @@ export class PendingEndpoints {
       return { problems: [refusalOf(owner, error)], awaits: 'topology' }
     }
   }
-}
-
-function endpointsOf({ endpoints }: DockerContainer): string {
-  return `${endpoints.map(({ id }) => id).sort()}`
 }
 
 /** Returns whether an endpoint has a filter that neither its options nor the defaults explain. */

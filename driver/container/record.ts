@@ -1,6 +1,6 @@
 /**
  * A Docker container as the agent knows it, and its parsers for Docker's API and files. Only this file reads the labels
- * of Compose. An image can set any label, so those labels never decide what a list matches.
+ * of Compose. An image can set any label, so lists take a container's service only from `provenServiceOf`.
  */
 import { z } from 'zod'
 import { jobLabel, jobNetworkName, jobServiceLabel } from '../../names/job.ts'
@@ -88,7 +88,10 @@ export interface Container {
   readonly job?: string
   /** The container's name as a service of that job. */
   readonly jobService?: string
+  /** The service that its labels name. */
   readonly service: Service | undefined
+  /** The marks of Compose, until it is known that they are not those of the image. */
+  readonly unproven?: Options | undefined
   /** Present if Compose has created the container or its original. `hash` is that of the service's configuration. */
   readonly compose?: { readonly hash: string; readonly version: string; readonly isOneOff: boolean }
   readonly source?: ComposeSource
@@ -105,7 +108,16 @@ export interface Container {
 export const composeMarks = {
   service: 'com.docker.compose.config-hash',
   hook: 'com.docker.compose.hook',
+  oneOff: 'com.docker.compose.slug',
 } as const
+
+/** Returns the service of a container, unless its image may have set the labels that name it. */
+export function provenServiceOf({
+  service,
+  unproven,
+}: Pick<Container, 'service' | 'unproven'>): Service | undefined {
+  return unproven === undefined ? service : undefined
+}
 
 const text = z.string().nullish()
 const texts = z.array(z.string()).nullish()
@@ -189,7 +201,7 @@ export function readContainer(id: string, description: unknown): Container {
     ...(State?.StartedAt && { startedMs: Date.parse(State.StartedAt) }),
     ...(HostConfig?.NetworkMode && { createdOn: HostConfig.NetworkMode }),
     ...(NetworkSettings?.SandboxKey && { sandbox: NetworkSettings.SandboxKey }),
-    ...readLabels(name, labels, HostConfig?.VolumesFrom ?? []),
+    ...readLabels(name, Image ?? '', labels, HostConfig?.VolumesFrom ?? []),
     config: HostConfig ? hostConfigOf(HostConfig, Config?.ExposedPorts ?? {}) : undefined,
     networks,
   }
@@ -210,7 +222,7 @@ export function readListed(listed: DockerContainer): Container {
     image,
     createdMs,
     ...(createdOn && { createdOn }),
-    ...readLabels(name, labels, []),
+    ...readLabels(name, image, labels, []),
     config: undefined,
     networks,
   }
@@ -289,35 +301,48 @@ export function composeNetworkOf({
 /** The names of projects and services, which the store must accept. */
 const namePattern = /^\w[\w.-]{0,252}$/
 
-function readLabels(container: string, labels: Options, volumesFrom: readonly string[]) {
+function readLabels(
+  container: string,
+  image: string,
+  labels: Options,
+  volumesFrom: readonly string[],
+) {
   const own = Object.fromEntries(Object.entries(labels).filter(([key]) => isMidonetLabel(key)))
   const job = labels[jobLabel]
   const jobService = labels[jobServiceLabel]
   const kept = { labels: own, ...(job !== undefined && { job }), ...(jobService && { jobService }) }
   const task = swarmServiceOf(container, labels)
-  if (task === undefined) return { ...kept, ...readComposeLabels(labels, volumesFrom) }
+  if (task === undefined) return { ...kept, ...readComposeLabels(image, labels, volumesFrom) }
   const swarmService = labels['com.docker.swarm.service.id']
   return { ...kept, service: task.service, ...(swarmService && { swarmService }) }
 }
 
 function readComposeLabels(
+  image: string,
   labels: Options,
   volumesFrom: readonly string[],
-): Pick<Container, 'service' | 'compose' | 'source' | 'hook'> {
+): Pick<Container, 'service' | 'unproven' | 'compose' | 'source' | 'hook'> {
   const project = labels['com.docker.compose.project'] ?? ''
   const name = labels['com.docker.compose.service'] ?? ''
   if (!namePattern.test(project) || !namePattern.test(name)) return { service: undefined }
   const service = { project, name }
-  if (labels[composeMarks.hook]) return { service, hook: { volumesFrom } }
+  const marks = Object.values(composeMarks).flatMap((key) =>
+    labels[key] === undefined ? [] : [[key, labels[key]] as const],
+  )
+  // Compose 2 and later add the id of the image, which is a hash of the image's own labels.
+  const isProven = image !== '' && labels['com.docker.compose.image'] === image
+  const claim = { service, ...(!isProven && { unproven: Object.fromEntries(marks) }) }
+  if (labels[composeMarks.hook]) return { ...claim, hook: { volumesFrom } }
   const directory = labels['com.docker.compose.project.working_dir']
   const files = labels['com.docker.compose.project.config_files']?.split(',')
   const source = directory && files && { source: { project, service: name, directory, files } }
-  // An image that Compose has built has the project and the service as labels, but not the hash.
-  const hash = labels[composeMarks.service]
-  if (hash === undefined) return { service: undefined, ...source }
+  // An image that Compose has built has the project and the service as labels, but no mark.
+  if (marks.length === 0) return { service: undefined, ...source }
+  // Compose 1 gives a one-off container no hash.
+  const hash = labels[composeMarks.service] ?? ''
   const isOneOff = labels['com.docker.compose.oneoff'] === 'True'
   const version = labels['com.docker.compose.version'] ?? ''
-  return { service, compose: { hash, version, isOneOff }, ...source }
+  return { ...claim, compose: { hash, version, isOneOff }, ...source }
 }
 
 /** The labels of a Swarm task count only if the name of the container confirms them. */

@@ -5,7 +5,7 @@
 import { z } from 'zod'
 import { fromJsonLines, toJsonLines } from '../../files/file.ts'
 import { type Direction, directions } from '../../topology/policy/entry.ts'
-import type { ComposeSource } from './record.ts'
+import type { ComposeSource, Options } from './record.ts'
 import type { Remembered } from './remembered.ts'
 
 /** Who has set a label. Docker merges the labels of an image into those of its containers. */
@@ -20,6 +20,10 @@ export interface StoredContainer {
   readonly origins?: Readonly<Record<string, Origin>> | undefined
   /** Set after the comparison with its image, to which all labels without an entry in `origins` belong. */
   readonly isCompared?: boolean | undefined
+  /** Whether Compose has set its marks, if that took a comparison with its image. */
+  readonly isOfCompose?: boolean | undefined
+  /** The lists that replace those of its labels, by label (amendments.ts). */
+  readonly amended?: Options | undefined
   readonly remembered: readonly Remembered[]
   /** The ids of the networks on which the agent has closed its interface, and `resolver` for Docker's DNS server. */
   readonly closed?: readonly string[] | undefined
@@ -72,6 +76,8 @@ const lineSchema = z.union([
     isLabelled: z.boolean().optional(),
     origins: z.record(z.string(), origin).optional(),
     isCompared: z.boolean().optional(),
+    isOfCompose: z.boolean().optional(),
+    amended: options.optional(),
     remembered: z.array(rememberedSchema),
     closed: z.array(z.string()).optional(),
     exemptStartMs: z.number().optional(),

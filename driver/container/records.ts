@@ -18,7 +18,7 @@ import {
   type StoredEngine,
   type StoredService,
 } from './records-file.ts'
-import { type Declared, isOriginalOf, type Remembered, remember } from './remembered.ts'
+import { type Declared, isEmpty, isOriginalOf, type Remembered, remember } from './remembered.ts'
 
 const limits = {
   /** The time and the number of deleted containers whose options are kept for their copies. */
@@ -126,6 +126,28 @@ export class ContainerRecords {
       this.#update(id, { closed: closed.length === 0 ? undefined : closed })
   }
 
+  /** Returns the lists that replace those of a container's labels (amendments.ts). */
+  amendedOf(id: string): Options {
+    return this.#stored.get(id)?.amended ?? {}
+  }
+
+  setAmended(id: string, amended: Options): void {
+    if (this.#containers.has(id))
+      this.#update(id, { amended: isEmpty(amended) ? undefined : amended })
+  }
+
+  /** Returns whether Compose has created a container that has its labels, or undefined if that is not known yet. */
+  isOfCompose({ id, unproven }: Container): boolean | undefined {
+    return unproven === undefined || this.#stored.get(id)?.isOfCompose
+  }
+
+  setOfCompose(id: string, isOfCompose: boolean): void {
+    const container = this.get(id)
+    if (container === undefined) return
+    this.#update(id, { isOfCompose })
+    this.put(container)
+  }
+
   get(id: string): Container | undefined {
     return this.#containers.get(id)
   }
@@ -159,8 +181,9 @@ export class ContainerRecords {
   }
 
   /** Replaces what is known about a container, and remembers its options. */
-  put(container: Container): void {
-    const { id, networks } = container
+  put(given: Container): void {
+    const { id, networks } = given
+    const container = this.#stored.get(id)?.isOfCompose ? { ...given, unproven: undefined } : given
     this.#containers.set(id, container)
     for (const { endpoint } of networks)
       if (this.#dependencies.store.get('endpoint', endpoint) !== undefined)

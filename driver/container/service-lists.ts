@@ -23,8 +23,8 @@ export type Declared = Readonly<Record<'declared' | 'restricted', readonly Direc
 /** The dependencies of the records. */
 export interface ServiceListsDependencies {
   readonly records: Pick<ContainerRecords, 'services' | 'setServices' | 'existing'>
-  /** Returns whether Compose has set the labels of a container. An image could forge them. @throws DockerError */
-  readonly isOfCompose: (container: Container) => Promise<boolean>
+  /** Returns whether Compose, and not the image, has set the labels of a container. Undefined after a failure. */
+  readonly isOfCompose: (container: Container) => Promise<boolean | undefined>
   readonly report: (what: string) => void
 }
 
@@ -66,12 +66,9 @@ export class ServiceLists {
     if (lists.restricted.length === 0 && this.#find(source) === undefined) return
     if (this.findLost(container, lists) !== undefined) return
     this.#noted.set(id, true)
-    try {
-      if (await this.#dependencies.isOfCompose(container))
-        this.#write(source, secondsOf(container), lists.restricted)
-    } catch {
-      this.#noted.delete(id)
-    }
+    const isOfCompose = await this.#dependencies.isOfCompose(container)
+    if (isOfCompose === undefined) this.#noted.delete(id)
+    else if (isOfCompose) this.#write(source, secondsOf(container), lists.restricted)
   }
 
   /** Forgets the services of a project, or one of them. Returns their names. */

@@ -161,6 +161,7 @@ export class ContainerWorld {
         nft: async (script) => ({ code: this.scripts.push(script) && 0, stderr: '' }),
       },
       sandboxLinks: this.links,
+      dns: () => ({ serversOf: ({ config }) => config?.dnsServers ?? [], checkInternal() {} }),
     })
     const { identifier, examiner, records } = containers
     const sources = { store: state.store, client: this.fake.client }

@@ -57,6 +57,12 @@ export const jobs: readonly Job[] = [
   },
   { ...labels, shards: ['faults'] },
   { files: ['system/policy/selection'], shards: ['faults'], needs: ['conda-compose'] },
+  {
+    name: 'lists-services',
+    files: ['system/policy/services'],
+    shards: ['versions'],
+    needs: ['docker-trixie', 'conda-compose'],
+  },
   { files: ['system/policy/lost-options'], shards: ['faults'] },
   { files: ['system/policy/two-networks'], shards: ['faults'] },
   { ...closed, shards: ['faults'] },
