@@ -3,6 +3,7 @@ import type { Command, Option } from 'commander'
 import { contains } from '../../values/lookup.ts'
 
 const groups: Readonly<Record<string, readonly string[]>> = {
+  'Lock down a Compose application:': ['observe', 'enforce', 'allow'],
   'Everyday commands:': ['status', 'ps', 'flows', 'trace', 'inspect', 'console'],
   'Policies and networks:': ['run', 'policy', 'network', 'group'],
   'Troubleshooting:': ['doctor', 'events', 'capture', 'repair'],

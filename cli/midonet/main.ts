@@ -21,6 +21,7 @@ import {
 import { addCaptureCommand } from './capture-command.ts'
 import { addClusterCommands } from './cluster-commands.ts'
 import { complete, completionScript, shells } from './completion.ts'
+import { addComposeCommands } from './compose/commands.ts'
 import { CommandError } from './error.ts'
 import { addEventsCommand } from './events-command.ts'
 import { arrangeHelp } from './help.ts'
@@ -69,6 +70,7 @@ program
     await loadAgent()
   })
 
+addComposeCommands(program)
 addStatusCommands(program)
 addInspectCommands(program)
 addTrafficCommands(program)

@@ -15,6 +15,7 @@ import { jobs as etcd } from '../system/etcd/jobs.ts'
 import { jobs as gateway } from '../system/gateway/jobs.ts'
 import { jobs as hardware } from '../system/hardware/jobs.ts'
 import { jobs as install } from '../system/install/jobs.ts'
+import { jobs as lockDown } from '../system/lock-down/jobs.ts'
 import { jobs as openstack } from '../system/openstack/jobs.ts'
 import { jobs as plugin } from '../system/plugin/jobs.ts'
 import { jobs as policyDiagnostics } from '../system/policy/diagnostics-jobs.ts'
@@ -117,6 +118,7 @@ const declared: readonly Job[] = [
   agent,
   boot,
   clients,
+  lockDown,
   cluster,
   datapath,
   dns,

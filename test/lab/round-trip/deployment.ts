@@ -1,5 +1,5 @@
 /** A generated application on the machine: its containers, and the traffic that they can have. */
-import { composePrograms } from '../docker/compose.ts'
+import { ComposeFolder } from '../docker/compose-folder.ts'
 import { EngineError, hostAddress } from '../engine.ts'
 import { ports } from '../history/station.ts'
 import type { Random } from '../random.ts'
@@ -37,20 +37,21 @@ export class Deployment {
     this.#services = [...services, ...(shared ? [shared.neighbor] : [])]
   }
 
-  write(project: string, file: string, text: string): void {
-    this.#world.write(`/run/apps/${project}/${file}`, text)
+  /** Returns the folder of a project. */
+  folderOf(project: string): ComposeFolder {
+    const { compose, isPlugin } = this.#application
+    return new ComposeFolder(this.#world.engine, project, compose, isPlugin)
   }
 
-  /** Runs Compose in the folder of a project. @throws EngineError */
-  async compose(project: string, words: string): Promise<void> {
-    const api = process.env.MIDONET_ENGINE_ROOT ? '' : 'DOCKER_API_VERSION=1.41'
-    const program = composePrograms[this.#application.compose]()
-    await this.#world.engine.sh(`cd /run/apps/${project}; ${api} ${program} ${words}`)
-  }
-
-  /** Opens the sockets of one replica of each service while `work` runs. */
-  async attached<Result>(replica: 'first' | 'last', work: () => Promise<Result>): Promise<Result> {
+  /** Opens the sockets of one replica of each service while `work` runs. The jobs run for that time. */
+  async attached<Result>(
+    folder: ComposeFolder,
+    replica: 'first' | 'last',
+    work: () => Promise<Result>,
+  ): Promise<Result> {
+    const jobs = this.#services.filter(({ isJob }) => isJob)
     try {
+      for (const { name } of jobs) await folder.compose(`run -d ${name}`)
       const containers = await this.#containers()
       const numberOf = ({ Labels }: Listed) => Number(Labels['com.docker.compose.container-number'])
       for (const service of this.#services) {
@@ -68,20 +69,25 @@ export class Deployment {
       return await work()
     } finally {
       this.#resolver.close()
-      for (const client of this.#clients.values()) client.close()
+      for (const [{ isJob }, client] of this.#clients) {
+        client.close()
+        if (isJob) await this.#world.engine.mustDocker('rm', '-f', client.id)
+      }
       this.#clients.clear()
     }
   }
 
-  chooseTraffic(random: Random): Traffic {
+  /** `unused` must pass although it is not observed. `denied` is the part of `used` that the neighbor's list denies. */
+  chooseTraffic(random: Random): Traffic & Record<'unused' | 'denied', readonly Probe[]> {
     const { services, shared } = this.#application
     const external = (service: Service) =>
       service.networks.every(({ isInternal }) => isInternal)
         ? []
         : externalProbes(titleOf(service), () => this.#clientOf(service))
+    const published = services.flatMap((service) => this.#publishedProbes(service))
     const all = [
       ...services.flatMap(external),
-      ...services.flatMap((service) => this.#publishedProbes(service)),
+      ...published,
       ...this.#services.flatMap((from) =>
         this.#services.flatMap((to) => this.#peerProbes(from, to)),
       ),
@@ -92,9 +98,24 @@ export class Deployment {
         .map((service) =>
           lookupProbe(titleOf(service), () => this.#clientOf(service), privateName),
         ),
-      ...(shared ? chooseTraffic(random, external(shared.neighbor)).used : []),
+      ...(shared && !shared.isLocked ? chooseTraffic(random, external(shared.neighbor)).used : []),
     ]
-    return chooseTraffic(random, all, always)
+    const { used, others } = chooseTraffic(random, all, always)
+    const isPublished = (probe: Probe) => published.includes(probe)
+    // A published port stays open to all clients, so only a client's own list denies it.
+    const open = services.flatMap((to) =>
+      shared && !shared.isLocked && to.published
+        ? `${titleOf(shared.neighbor)} to ${titleOf(to)}:80/tcp`
+        : [],
+    )
+    return {
+      used,
+      unused: published.filter((probe) => !used.includes(probe)),
+      denied: used.filter(
+        ({ title }) => shared?.isLocked && title.startsWith(`${titleOf(shared.neighbor)} `),
+      ),
+      others: others.filter((probe) => !isPublished(probe) && !open.includes(probe.needs[0] ?? '')),
+    }
   }
 
   /** Removes everything without Compose, which may have rejected the files. */
@@ -123,7 +144,9 @@ export class Deployment {
 
   #peerProbes(from: Service, to: Service): readonly Probe[] {
     const common =
-      from === to ? [] : from.networks.filter((network) => to.networks.includes(network))
+      from === to || to.isJob
+        ? []
+        : from.networks.filter((network) => to.networks.includes(network))
     return common.flatMap(({ name }) =>
       ports.map((port): Probe => {
         const need = `${titleOf(from)} to ${titleOf(to)}:${portText(port)}`

@@ -24,6 +24,8 @@ export const servers: Readonly<Record<string, string>> = {
 export const srvNames = ['_mongodb._tcp.cluster.example.com', '_https._tcp.api.example.com']
 /** Only a service's own DNS server knows this name. */
 export const privateName = 'vault.private.example'
+/** Only the hooks of Compose connect to this server. */
+export const hookServer = '44.1.0.8'
 export const lanResolver = '10.38.0.53'
 
 /** Returns a DNS server that knows the servers, and some further names. */
@@ -59,7 +61,7 @@ export class RoundTripWorld {
     const world = new RoundTripWorld(engine, outside, [upstream, own, sites])
     await own.listen(lanResolver, 53, outside)
     await sites.listen(outside, cdnAddress)
-    for (const address of new Set(Object.values(servers)))
+    for (const address of new Set([...Object.values(servers), hookServer]))
       world[address === hostAddress ? 'host' : 'outside'].serve(address)
     return world
   }

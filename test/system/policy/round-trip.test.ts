@@ -1,5 +1,5 @@
 /**
- * The round trip: observe a generated application or job, apply what MidoNet prints, and repeat the traffic. All of it
+ * The round trip: observe a generated application or job, lock it down, and repeat the traffic. All of it
  * must pass, and other traffic must be denied. An even seed is an application, and an odd one a job.
  *
  * In the long form, `ROUND_TRIPS=N` runs N cases instead of a soak's duration, and `ROUND_TRIP=SEED,SEED` replays cases.
@@ -7,6 +7,7 @@
 import test from 'ava'
 import { isLong, seed, soakMs } from '../../effort.ts'
 import type { ComposeVersion } from '../../lab/docker/compose.ts'
+import { installCommands } from '../../lab/docker/compose-folder.ts'
 import { tripOfJob } from '../../lab/round-trip/job.ts'
 import { tripOfProject } from '../../lab/round-trip/project.ts'
 import { RoundTripWorld } from '../../lab/round-trip/world.ts'
@@ -31,6 +32,7 @@ test('observed traffic passes under its suggestion, and other traffic does not',
   t.timeout(caseMs)
   const world = await RoundTripWorld.start()
   t.teardown(() => world.close())
+  await installCommands(world.engine, versions)
   const cases = chooseCases()
   const failed: number[] = []
   const runLane = async (lane: number) => {

@@ -1,0 +1,235 @@
+/** The services of a project to which a policy can apply, and the settings that move their networks to the driver. */
+import { join as shellLine } from 'shlex'
+import { acceptsBridgeOption } from '../../../driver/model/options/docker-option.ts'
+import {
+  containerOptionNames,
+  readUnfiltered,
+  unfilteredLabel,
+} from '../../../names/option-names.ts'
+import { dnsProxyAddress, dnsProxyAddress6 } from '../../../topology/policy/list.ts'
+import { fieldsOf } from '../../../values/fields.ts'
+import { CommandError } from '../error.ts'
+import { type Intent, setting } from './change.ts'
+import {
+  labelOf,
+  networkKeysOf,
+  type ServiceConfig,
+  type UsedNetwork,
+  usedNetworks,
+  withSidecars,
+} from './config.ts'
+import {
+  isReplica,
+  isStarted,
+  type Listed,
+  labelKeys,
+  type Network,
+  nameOf,
+  serviceOf,
+} from './docker.ts'
+import type { Project } from './project.ts'
+
+/** What a policy of a project can cover. */
+export interface Coverage {
+  /** The services that get labels, each with the networks on which those apply. */
+  readonly services: ReadonlyMap<string, readonly UsedNetwork[]>
+  /** The number of those services and their sidecars, and of all services. */
+  readonly covered: number
+  readonly total: number
+  /** The settings that any policy needs. */
+  readonly intents: readonly Intent[]
+  /** The sentences about all that is left out or dropped. */
+  readonly notes: readonly string[]
+}
+
+/** Swarm finds a driver only under the alias of the managed plugin. */
+const driverFor = ({ isStack }: Project) => (isStack ? 'midonet:swarm' : 'midonet')
+
+/** Returns whether a driver is MidoNet. The managed plugin has the name and the tag of an image. */
+export function isMidonet(name: string | undefined): boolean {
+  return /(^|\/)midonet(:|$)/.test(name ?? '')
+}
+
+/** `open` names the networks that the user leaves unfiltered. @throws CommandError if a network cannot move */
+export function coverageOf(project: Project, open: readonly string[]): Coverage {
+  const { config } = project
+  const networks = usedNetworks(config, project.name)
+  const unknown = open.find((name) => !networks.some((network) => isNamed(network, [name])))
+  if (unknown !== undefined)
+    throw new CommandError(
+      `--unfiltered: no service has the network ${unknown}; choose from: ${networks.map(({ name }) => name).join(' ')}`,
+    )
+  const services = new Map<string, readonly UsedNetwork[]>()
+  const intents: Intent[] = []
+  const notes = Object.keys(config.jobs ?? {}).map((job) => `The job ${job} gets no policy.`)
+  for (const [name, service] of Object.entries(config.services)) {
+    const own = networks.filter(({ key }) => networkKeysOf(service).includes(key))
+    const listed = readUnfiltered(labelOf(service, unfilteredLabel))
+    const filtered = own.filter((network) => !isNamed(network, [...listed, ...open]))
+    const reason = findExclusion(service, filtered)
+    if (reason !== undefined) {
+      notes.push(`${name} ${reason}.`)
+      continue
+    }
+    services.set(name, filtered)
+    const opened = own.filter((network) => !filtered.includes(network))
+    const added = opened
+      .filter((network) => !isNamed(network, listed))
+      .map((network) => network.name)
+    if (added.length > 0)
+      intents.push(
+        setting(['services', name, 'labels', unfilteredLabel], [...listed, ...added].join(' ')),
+      )
+    if (opened.length > 0)
+      notes.push(`${name} stays open on ${opened.map((one) => one.name).join(', ')}.`)
+    intents.push(proxyFirst(name, filtered))
+  }
+  for (const network of new Set([...services.values()].flat())) {
+    checkMovable(project, network)
+    if (network.external || isMidonet(network.driver)) continue
+    const dropped = droppedOptions(network)
+    intents.push(
+      setting(['networks', network.key, 'driver'], driverFor(project)),
+      ...without(network, dropped),
+    )
+    notes.push(
+      ...dropped.map(
+        (key) => `Network ${network.name} loses the option ${key}, which MidoNet lacks.`,
+      ),
+    )
+  }
+  const covered = withSidecars(config, [...services.keys()]).length
+  return { services, covered, total: Object.keys(config.services).length, intents, notes }
+}
+
+function isNamed({ key, name }: UsedNetwork, names: readonly string[]): boolean {
+  return names.includes(key) || names.includes(name)
+}
+
+function findExclusion(
+  service: ServiceConfig,
+  filtered: readonly UsedNetwork[],
+): string | undefined {
+  const { network_mode: mode, provider } = service
+  const owner = /^(?:service|container):(.+)/.exec(mode ?? '')?.[1]
+  if (owner !== undefined) return `shares the network of ${owner}, and so its lists`
+  if (mode === 'none') return 'has no network, and needs no policy'
+  if (mode !== undefined) return `stays open, because it has "network_mode: ${mode}"`
+  if (provider !== undefined) return 'has no container, and gets no policy'
+  if (labelOf(service, containerOptionNames.securityGroups) !== undefined)
+    return 'keeps its security groups, and gets no lists'
+  return filtered.length === 0 ? 'stays open, because all its networks are unfiltered' : undefined
+}
+
+function proxyFirst(service: string, networks: readonly UsedNetwork[]): Intent {
+  const proxy = networks.every(({ enable_ipv4 }) => enable_ipv4 === false)
+    ? dnsProxyAddress6
+    : dnsProxyAddress
+  return {
+    path: ['services', service, 'dns'],
+    update: (present) => {
+      const own = [present ?? []].flat()
+      return own[0] === proxy ? own : [proxy, ...own.filter((server) => server !== proxy)]
+    },
+    isMerged: true,
+  }
+}
+
+function droppedOptions(network: UsedNetwork): readonly string[] {
+  return Object.entries(network.driver_opts ?? {}).flatMap(([key, value]) =>
+    acceptsBridgeOption(key, String(value), network.internal) ? [] : key,
+  )
+}
+
+function without({ key }: UsedNetwork, dropped: readonly string[]): readonly Intent[] {
+  const update = (present: unknown) =>
+    Object.fromEntries(
+      Object.entries(fieldsOf(present)).filter(([option]) => !dropped.includes(option)),
+    )
+  return dropped.length === 0
+    ? []
+    : [{ path: ['networks', key, 'driver_opts'], update, isMerged: true }]
+}
+
+function checkMovable(project: Project, network: UsedNetwork): void {
+  const { name, external } = network
+  const actual = project.engine.networks.find(({ Name }) => Name === name)
+  const usual = project.isStack ? 'overlay' : 'bridge'
+  const present = (external ? actual?.Driver : network.driver) ?? usual
+  const leave = `To leave that network open instead, add: --unfiltered ${name}`
+  if (external && actual === undefined)
+    throw new CommandError(
+      `the external network ${name} does not exist; run: docker network create -d ${driverFor(project)} ${name}`,
+    )
+  if (!isMidonet(present) && present !== usual)
+    throw new CommandError(
+      `network ${name} has the driver ${present}, on which no list applies. ${leave}`,
+    )
+  if (actual !== undefined && external && !isMidonet(present))
+    throw new CommandError(`${describeExternal(project, actual)}\n${leave}`)
+}
+
+/** Returns the containers of a network that a recreation of the project's services would leave without it. */
+export function strangersOn(
+  { engine, containers, name }: Project,
+  { Name }: Network,
+): readonly Listed[] {
+  const isEndedRun = (one: Listed) =>
+    one.Labels[labelKeys.project] === name && !isReplica(one) && !isStarted(one)
+  return engine.containers.filter(
+    (one) => isOn(one, Name) && !containers.includes(one) && !isEndedRun(one),
+  )
+}
+
+/** Returns whether a container has a network. */
+export function isOn({ NetworkSettings }: Listed, network: string): boolean {
+  return Object.hasOwn(NetworkSettings?.Networks ?? {}, network)
+}
+
+/** Returns the users of a network, as projects or as single containers. */
+export function describeUsers(containers: readonly Listed[], own: string): string {
+  const users = containers.map((one) => {
+    const project = one.Labels[labelKeys.project]
+    return isReplica(one) && project !== own ? `project ${project}` : `container ${nameOf(one)}`
+  })
+  return [...new Set(users)].join(', ')
+}
+
+/** Other projects would lose the network, so the user must move it. */
+function describeExternal(project: Project, network: Network): string {
+  const { Name, Internal, EnableIPv6, IPAM } = network
+  const others = strangersOn(project, network)
+  const users = project.engine.containers.filter((one) => isOn(one, Name) && isStarted(one))
+  const subnets = IPAM?.Config?.flatMap(({ Subnet }) => (Subnet ? ['--subnet', Subnet] : [])) ?? []
+  const flags = [...(Internal ? ['--internal'] : []), ...(EnableIPv6 ? ['--ipv6'] : []), ...subnets]
+  const replicas = users.filter(isReplica)
+  const directories = new Set(replicas.map(({ Labels }) => Labels[labelKeys.directory] ?? ''))
+  const recreate = (directory: string) => {
+    const services = replicas
+      .filter(({ Labels }) => Labels[labelKeys.directory] === directory)
+      .map(serviceOf)
+    const up = shellLine([
+      ...project.compose.words,
+      'up',
+      '-d',
+      '--force-recreate',
+      ...new Set(services),
+    ])
+    return `(${shellLine(['cd', directory])} && ${up})`
+  }
+  const steps = [
+    ...(users.length > 0 ? [shellLine(['docker', 'stop', ...users.map(nameOf)])] : []),
+    shellLine(['docker', 'network', 'rm', Name]),
+    shellLine(['docker', 'network', 'create', '-d', driverFor(project), ...flags, Name]),
+    ...[...directories].map(recreate),
+    ...users
+      .filter((one) => !isReplica(one))
+      .map((one) => `# create the container ${nameOf(one)} again`),
+  ]
+  const shared =
+    others.length > 0 ? `, and is also used by ${describeUsers(others, project.name)}` : ''
+  return [
+    `the external network ${Name} has the driver ${network.Driver}${shared}. Move it, and run this command again:`,
+    ...steps.map((step) => `  ${step}`),
+  ].join('\n')
+}

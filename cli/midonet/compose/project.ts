@@ -1,0 +1,165 @@
+/** The project that a command is about: its files, their merged configuration, and what Docker has of it. */
+import { existsSync, realpathSync } from 'node:fs'
+import { basename } from 'node:path'
+import { CommandError } from '../error.ts'
+import { selectedSocket } from '../run/engine.ts'
+import type { Config } from './config.ts'
+import { Docker, isReplica, type Listed, labelKeys, type Network, serviceOf } from './docker.ts'
+import {
+  checkFiles,
+  type FileList,
+  type FileOptions,
+  filesOf,
+  findFiles,
+  variablesOf,
+  withoutFiles,
+} from './file-list.ts'
+import { addedServices, hasMarks, withoutMarks, withoutServices } from './marks.ts'
+import { Compose, type Files } from './program.ts'
+import { readText, type Texts } from './user-file.ts'
+
+/** The options that select a project. */
+export interface ProjectOptions extends FileOptions {
+  readonly projectName?: string
+}
+
+/** A project before the change. */
+export interface Project {
+  readonly name: string
+  readonly docker: Docker
+  readonly compose: Compose
+  readonly list: FileList
+  /** The texts of the files on the disk. */
+  readonly stored: Texts
+  /** The files that differ from those, because they no longer have the blocks of `goneServices`. */
+  readonly texts: Texts
+  readonly goneServices: readonly string[]
+  readonly config: Config
+  /** The containers of its services, the newest first. */
+  readonly containers: readonly Listed[]
+  /** All containers and networks of the engine. */
+  readonly engine: { readonly containers: readonly Listed[]; readonly networks: readonly Network[] }
+  readonly isStack: boolean
+  /** Compose's option for the name, if the user needs it. */
+  readonly nameOption: readonly string[]
+}
+
+/** Finds and reads a project. @throws CommandError */
+export async function openProject(options: ProjectOptions): Promise<Project> {
+  const docker = new Docker(selectedSocket())
+  const [all, networks] = await Promise.all([docker.containers(), docker.networks()])
+  const here = findFiles(process.cwd(), options)
+  const named = options.projectName ?? (process.env.COMPOSE_PROJECT_NAME || undefined)
+  const newest = findRunning(all.filter(isReplica), named, here)
+  const list = newest === undefined ? here : filesOf(newest, options)
+  checkFiles(list)
+  const program = await Compose.find(newest?.Labels[labelKeys.version])
+  const known = newest?.Labels[labelKeys.project] ?? named
+  const stored = new Map(list.paths.map((path) => [path, readText(path)]))
+  const loaded = await load(known === undefined ? program : program.forProject(known), list, stored)
+  const usual = defaultName(list)
+  const name = known ?? loaded.config.name ?? usual
+  const own = all.filter((one) => isReplica(one) && one.Labels[labelKeys.project] === name)
+  const directory = own[0]?.Labels[labelKeys.directory] ?? ''
+  if (newest === undefined && existsSync(directory))
+    throw new CommandError(`project ${name} runs from ${directory}; run the command there`)
+  const isOfStack = ({ Labels }: Pick<Network, 'Labels'>) => Labels?.[labelKeys.stack] === name
+  const hasName =
+    name === usual || [...stored.values()].some((text) => /^"?name"?:/m.test(text ?? ''))
+  return {
+    ...loaded,
+    name,
+    docker,
+    compose: program.forProject(name),
+    list,
+    stored,
+    containers: own.filter((one) => Object.hasOwn(loaded.config.services, serviceOf(one))),
+    engine: { containers: all, networks },
+    isStack: own.length === 0 && (all.some(isOfStack) || networks.some(isOfStack)),
+    nameOption: hasName ? [] : ['-p', name],
+  }
+}
+
+/** Returns the files of a project as they would be without the commands. */
+export function unmarkedFiles({ list, stored }: Pick<Project, 'list' | 'stored'>): Required<Files> {
+  const marked = [...stored].filter(([, text]) => hasMarks(text ?? ''))
+  const texts = marked.map(([path, text]) => [path, withoutMarks(text ?? '')] as const)
+  const rest = withoutFiles(
+    list,
+    texts.flatMap(([path, text]) => (text === undefined ? path : [])),
+  )
+  return { list: rest.list, texts: new Map([...texts, ...rest.texts]) }
+}
+
+/** Returns whether the next command in this folder would not find a project without `-p`. */
+export function needsName(project: Project): boolean {
+  const { list, isStack, containers, nameOption } = project
+  if (containers.length === 0) return isStack || nameOption.length > 0
+  return realpathSync(list.directory) !== process.cwd() || projectsBeside(project).length > 0
+}
+
+/** Returns the other projects that run from the same files. */
+export function projectsBeside({ engine, name, containers }: Project): readonly string[] {
+  const sourceOf = (one: Listed | undefined) =>
+    `${one?.Labels[labelKeys.directory]}\n${one?.Labels[labelKeys.files]?.split(',')[0]}`
+  const same = engine.containers.filter(
+    (one) => isReplica(one) && sourceOf(one) === sourceOf(containers[0]),
+  )
+  return [...new Set(same.map(({ Labels }) => Labels[labelKeys.project] ?? name))].filter(
+    (other) => other !== name,
+  )
+}
+
+/** Returns the newest container of the named project, or else of the project in a directory. */
+function findRunning(
+  replicas: readonly Listed[],
+  name: string | undefined,
+  here: FileList,
+): Listed | undefined {
+  if (name !== undefined) return replicas.find(({ Labels }) => Labels[labelKeys.project] === name)
+  const real = (path = '') => (existsSync(path) ? realpathSync(path) : path)
+  const directory = real(here.paths.length === 0 ? process.cwd() : here.directory)
+  const local = replicas.filter(({ Labels }) => real(Labels[labelKeys.directory]) === directory)
+  const projects = [...new Set(local.map(({ Labels }) => Labels[labelKeys.project]))].sort()
+  if (projects.length > 1)
+    throw new CommandError(
+      `several projects run from this folder; choose one with -p: ${projects.join(' ')}`,
+    )
+  return local[0]
+}
+
+function defaultName(list: FileList): string {
+  const name = variablesOf(list).COMPOSE_PROJECT_NAME || basename(list.directory)
+  return name
+    .toLowerCase()
+    .replace(/[^a-z0-9_-]/g, '')
+    .replace(/^[_-]+/, '')
+}
+
+/** Compose rejects a project whose override still has the lists of a service that an update has removed. */
+async function load(compose: Compose, list: FileList, stored: Texts) {
+  try {
+    return {
+      config: await compose.config({ list }),
+      texts: new Map<string, string>(),
+      goneServices: [],
+    }
+  } catch (error) {
+    const added = [...stored].map(([path, text = '']) => ({
+      path,
+      text,
+      names: addedServices(text),
+    }))
+    if (added.every(({ names }) => names.length === 0)) throw error
+    const { services } = await compose.config(unmarkedFiles({ list, stored }))
+    const goneServices = added.flatMap(({ names }) =>
+      names.filter((name) => !Object.hasOwn(services, name)),
+    )
+    const texts = new Map(
+      added
+        .filter(({ names }) => names.some((name) => goneServices.includes(name)))
+        .map(({ path, text }) => [path, withoutServices(text, goneServices)]),
+    )
+    return { config: await compose.config({ list, texts }), texts, goneServices }
+  }
+}
