@@ -115,12 +115,17 @@ function anyAsEmpty(address: string): string {
   return ['0.0.0.0', '::'].includes(address) ? '' : address
 }
 
-/** Returns the services that join a namespace of another one, and so must be recreated with it. */
+/** Returns the services whose namespaces a service joins. */
+export function ownersOf({ network_mode, ipc, pid }: ServiceConfig = {}): readonly string[] {
+  return [network_mode, ipc, pid].flatMap((mode) => /^service:(.+)/.exec(mode ?? '')?.[1] ?? [])
+}
+
+/** Adds the services that join a namespace of some others, and so must be recreated with them. */
 export function withSidecars(config: Config, services: readonly string[]): readonly string[] {
   const all = new Set(services)
   for (const owner of all)
-    for (const [name, { network_mode, ipc, pid }] of Object.entries(config.services))
-      if ([network_mode, ipc, pid].includes(`service:${owner}`)) all.add(name)
+    for (const [name, service] of Object.entries(config.services))
+      if (ownersOf(service).includes(owner)) all.add(name)
   return [...all]
 }
 

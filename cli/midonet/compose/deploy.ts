@@ -12,7 +12,7 @@ import { nameOf, serviceOf } from './docker.ts'
 import { readPolicies } from './lists.ts'
 import { findOutdated } from './pending.ts'
 import { type Project, projectsBeside } from './project.ts'
-import { findMoving, recreate, release } from './recreate.ts'
+import { checkSidecars, findMoving, recreate, release } from './recreate.ts'
 import { readText, shown, type Texts, writeText } from './user-file.ts'
 import { verify } from './verify.ts'
 
@@ -169,7 +169,9 @@ async function findAffected(project: Project, { config }: Change): Promise<reado
   )
   const existing = new Set(containers.map(serviceOf))
   const all = withSidecars(config, [...changed.map(serviceOf), ...(await findOutdated(project))])
-  return all.filter((service) => existing.has(service))
+  const affected = all.filter((service) => existing.has(service))
+  checkSidecars(project, affected)
+  return affected
 }
 
 /** Runs some work to its end. A signal of the terminal only aborts the steps that can be taken back. */

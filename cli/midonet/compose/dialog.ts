@@ -1,6 +1,7 @@
 /** What the commands show before a change, and their questions. */
 import { createInterface } from 'node:readline/promises'
 import { escapeControls, escapeLines } from '../../../text/escape.ts'
+import { groupBy } from '../../../topology/group-by.ts'
 import { CommandError } from '../error.ts'
 import { compactWidth, wrapLine } from '../terminal.ts'
 import type { Change } from './change.ts'
@@ -74,11 +75,12 @@ export async function consents(
 
 /** Describes what a change does to each file, as the predicate of a sentence. */
 export function describeChange({ texts, former }: Change): readonly string[] {
-  return [...texts].map(([path, text]) => {
-    const verb =
-      text === undefined ? 'deletes' : former.get(path) === undefined ? 'creates' : 'edits'
-    return `${verb} ${shown(path)}`
-  })
+  const verbOf = (path: string) =>
+    texts.get(path) === undefined ? 'deletes' : former.get(path) === undefined ? 'creates' : 'edits'
+  return Array.from(
+    groupBy([...texts.keys()], verbOf),
+    ([verb, paths]) => `${verb} ${paths.map(shown).join(' and ')}`,
+  )
 }
 
 /** Returns only MidoNet's own lines, because any other line may have a password. */

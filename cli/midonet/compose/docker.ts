@@ -27,6 +27,7 @@ export interface Listed {
   readonly Created: number
   readonly State: string
   readonly Labels: Labels
+  readonly HostConfig?: { readonly NetworkMode?: string }
   readonly NetworkSettings?: { readonly Networks?: Readonly<Record<string, unknown>> | null } | null
 }
 

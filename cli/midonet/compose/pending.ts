@@ -1,10 +1,11 @@
 /** The comparison of a project's containers with its files, so that a recreation deploys nothing else. */
 import { groupBy } from '../../../topology/group-by.ts'
 import { CommandError } from '../error.ts'
-import { labelOf, type ServiceConfig, usedNetworks } from './config.ts'
+import { type Config, labelOf, type ServiceConfig, usedNetworks } from './config.ts'
 import { type Details, type Listed, labelKeys, serviceOf } from './docker.ts'
-import type { Files } from './program.ts'
+import type { Files, Hashes } from './program.ts'
 import { type Project, unmarkedFiles } from './project.ts'
+import { readText } from './user-file.ts'
 import { YamlText } from './yaml-text.ts'
 
 /** A container with the details that its hash depends on. */
@@ -79,56 +80,71 @@ function findChangedNetwork({ config, name, engine, containers }: Project): stri
   })?.name
 }
 
-/** Returns the containers whose hash no reading of the files has. */
+/** Returns the containers that differ from some files in more than the labels of their policy. */
 async function findDiffering(project: Project, files: Files, replicas: readonly Replica[]) {
-  const compare = async (some: readonly Replica[], overlay?: string) => {
-    if (some.length === 0) return some
-    const hashes = await project.compose.hashes(files, [...new Set(some.map(serviceOf))], overlay)
-    return some.filter((one) => one.Labels[labelKeys.hash] !== hashes.get(serviceOf(one)))
+  const { compose } = project
+  const compare = async (
+    some: readonly Replica[],
+    hash: (services: readonly string[]) => Promise<Hashes>,
+  ) => {
+    const hashes = some.length === 0 ? undefined : await hash([...new Set(some.map(serviceOf))])
+    return some.filter((one) => one.Labels[labelKeys.hash] !== hashes?.get(serviceOf(one)))
   }
-  const differing = await compare(replicas)
-  return compare(differing, overlayOf(project, differing, files === project))
+  const differing = await compare(replicas, (services) => compose.hashes(files, services))
+  return compare(differing, async (services) => {
+    const config = files === project ? project.config : await compose.config(files)
+    if (compose.isFirstGeneration)
+      return compose.hashes(withOverlay(files, config, differing), services)
+    const own = differing.map((one) => [
+      serviceOf(one),
+      asCreated(config.services[serviceOf(one)] ?? {}, one),
+    ])
+    const resolved = { ...config, services: { ...config.services, ...Object.fromEntries(own) } }
+    return compose.hashesOfResolved(files.list, resolved, services)
+  })
 }
 
-/**
- * Returns a file that gives the services the lists of their containers. It also resolves what `up` resolves before it
- * computes a hash, and `config --hash` does not: environment files, and the references to other services.
- */
-function overlayOf(project: Project, replicas: readonly Replica[], hasLabels: boolean): string {
-  const { compose, config, stored } = project
-  const text = (value: unknown) => JSON.stringify(value)
-  const tagged = (tag: string, value: unknown) =>
-    `${compose.canOverride ? `${tag} ` : ''}${text(value)}`
-  const mapping = (fields: Iterable<readonly [string, string]>) =>
-    `{${Array.from(fields, ([key, value]) => `${text(key)}: ${value}`).join(', ')}}`
-  const services = new Map<string, string>()
-  for (const { Labels, details } of replicas) {
-    const name = Labels[labelKeys.service] ?? ''
-    const service = config.services[name] ?? {}
-    const labels = (hasLabels ? ownLabelsOf(service) : []).map((key) => {
-      const value = Labels[key]?.replaceAll('$', () => '$$')
-      return [key, value === undefined ? tagged('!reset', null) : text(value)] as const
-    })
-    const fields = new Map([['labels', mapping(labels)]])
-    if (!compose.isFirstGeneration) {
-      const { NetworkMode, IpcMode, PidMode, VolumesFrom } = details.HostConfig
-      const modes = [
-        ['network_mode', NetworkMode],
-        ['ipc', IpcMode],
-        ['pid', PidMode],
-      ] as const
-      for (const [key, mode] of modes)
-        if (service[key]?.startsWith('service:')) fields.set(key, text(mode))
-      if (service.volumes_from) fields.set('volumes_from', tagged('!override', VolumesFrom ?? []))
-      // Compose takes the id of a container for the name of a service.
-      for (const id of VolumesFrom ?? []) services.set(id, text({ image: 'none' }))
-      fields
-        .set('env_file', tagged('!reset', []))
-        .set('environment', text(service.environment ?? {}))
-    }
-    services.set(name, mapping(fields))
+/** Returns the labels of a container for the keys of a service's policy, as a file would have them. */
+function policyOf({ Labels }: Replica, service: ServiceConfig | undefined) {
+  return Object.fromEntries(
+    ownLabelsOf(service).map((key) => [key, Labels[key]?.replaceAll('$', () => '$$')]),
+  )
+}
+
+/** Resolves the references to other services, as `up` does before it computes a hash, and `config --hash` does not. */
+function asCreated(service: ServiceConfig, replica: Replica): object {
+  const { NetworkMode, IpcMode, PidMode, VolumesFrom } = replica.details.HostConfig
+  const resolve = (mode: string | undefined, actual: string | undefined) =>
+    mode?.startsWith('service:') ? actual : mode
+  return {
+    ...service,
+    labels: { ...service.labels, ...policyOf(replica, service) },
+    network_mode: resolve(service.network_mode, NetworkMode),
+    ipc: resolve(service.ipc, IpcMode),
+    pid: resolve(service.pid, PidMode),
+    volumes_from:
+      VolumesFrom && service.volumes_from?.length === VolumesFrom.length
+        ? VolumesFrom
+        : service.volumes_from,
   }
-  const version =
-    compose.isFirstGeneration && new YamlText([...stored.values()][0] ?? '').read(['version'])
-  return `${version ? `version: ${text(String(version))}\n` : ''}services: ${mapping(services)}\n`
+}
+
+/** Adds a file that gives the services the policies of their containers. It has no secrets. */
+function withOverlay(
+  { list, texts = new Map() }: Files,
+  config: Config,
+  replicas: readonly Replica[],
+): Files {
+  const [first = ''] = list.paths
+  const version = new YamlText(readText(first) ?? '').read(['version'])
+  const services = replicas.map((one) => [
+    serviceOf(one),
+    { labels: policyOf(one, config.services[serviceOf(one)]) },
+  ])
+  const overlay = JSON.stringify({ version, services: Object.fromEntries(services) })
+  const path = `${first}.overlay`
+  return {
+    list: { ...list, paths: [...list.paths, path] },
+    texts: new Map([...texts, [path, overlay]]),
+  }
 }

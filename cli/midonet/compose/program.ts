@@ -19,6 +19,9 @@ export interface Files {
   readonly texts?: Texts
 }
 
+/** The hashes of services by their names. */
+export type Hashes = ReadonlyMap<string, string>
+
 interface RunOptions {
   readonly cwd?: string
   readonly input?: string
@@ -86,28 +89,28 @@ export class Compose {
         services: {},
         ...parse(await this.run(files, ['config']), { ...yamlOptions, maxAliasCount: -1 }),
       }
-    const words = ['--profile', '*', 'config', '--format', 'json']
+    const words = [...this.#allProfiles, 'config', '--format', 'json']
     return { services: {}, ...JSON.parse(await this.run(files, words)) }
   }
 
-  /** Returns the hashes of some services. `overlay` is the text of a further file. */
-  async hashes(
-    files: Files,
+  /** Returns the hashes of some services. */
+  async hashes(files: Files, services: readonly string[]): Promise<Hashes> {
+    return hashesIn(
+      await this.run(files, [...this.#allProfiles, 'config', '--hash', services.join(',')]),
+    )
+  }
+
+  /** Returns the hashes of some services in a result of `config`. Compose 1 would not read that as its files. */
+  async hashesOfResolved(
+    list: FileList,
+    config: Config,
     services: readonly string[],
-    overlay?: string,
-  ): Promise<ReadonlyMap<string, string>> {
-    const words = [
-      ...(this.isFirstGeneration ? [] : ['--profile', '*']),
-      'config',
-      '--hash',
-      services.join(','),
-    ]
-    const lines = (
-      await this.run(overlay === undefined ? files : this.#withOverlay(files, overlay), words, {
-        input: overlay ?? '',
-      })
-    ).split('\n')
-    return new Map(lines.map((line) => [line.split(' ')[0] ?? '', line.split(' ')[1] ?? '']))
+  ): Promise<Hashes> {
+    const words = ['config', '--no-normalize', '--no-consistency', '--hash', services.join(',')]
+    const files = { list: { ...list, source: 'typed', paths: ['-'] } } as const
+    return hashesIn(
+      await this.run(files, [...this.#allProfiles, ...words], { input: JSON.stringify(config) }),
+    )
   }
 
   /** Runs a subcommand, and returns its output. */
@@ -137,15 +140,19 @@ export class Compose {
     }
   }
 
-  /** Compose 1 reads its input only as the sole file. Its overlay has no secrets. */
-  #withOverlay({ list, texts = new Map() }: Files, overlay: string): Files {
-    const path = this.isFirstGeneration ? `${list.paths[0]}.overlay` : '-'
-    const typed = { ...list, source: 'typed', paths: [...list.paths, path] } as const
-    return {
-      list: typed,
-      texts: this.isFirstGeneration ? new Map([...texts, [path, overlay]]) : texts,
-    }
+  /** Compose 1 shows the services of all profiles anyway. */
+  get #allProfiles(): readonly string[] {
+    return this.isFirstGeneration ? [] : ['--profile', '*']
   }
+}
+
+function hashesIn(output: string): Hashes {
+  return new Map(
+    Array.from(output.matchAll(/^(\S+) (\S+)$/gm), ([, service = '', hash = '']) => [
+      service,
+      hash,
+    ]),
+  )
 }
 
 function writeDraft(draft: string, text: string): void {

@@ -3,7 +3,8 @@ import { policyOptionNames } from '../../../names/option-names.ts'
 import { groupBy } from '../../../topology/group-by.ts'
 import { directions } from '../../../topology/policy/entry.ts'
 import type { Client } from '../../client.ts'
-import { type Config, labelOf, usedNetworks } from './config.ts'
+import { CommandError } from '../error.ts'
+import { type Config, labelOf, ownersOf, usedNetworks } from './config.ts'
 import { isMidonet } from './coverage.ts'
 import { isStarted, type Network, serviceOf } from './docker.ts'
 import type { FileList } from './file-list.ts'
@@ -73,9 +74,43 @@ export async function recreate(
   ]
   if (services.length > 0) await compose.run({ list }, ['stop', ...services])
   for (const network of moving) await docker.removeNetwork(network)
-  if (services.length === 0) return
-  await compose.run({ list }, up(services, '--no-start', '--force-recreate'))
-  const started = services.filter((name) => replicas.get(name)?.some(isStarted))
-  if (started.length > 0)
-    await compose.run({ list }, up(started, '--detach', '--no-recreate'), { signal })
+  const hasRun = (name: string) => replicas.get(name)?.some(isStarted) === true
+  for (const round of roundsOf(project, config, services)) {
+    await compose.run({ list }, up(round, '--no-start', '--force-recreate'))
+    const started = round.filter(hasRun)
+    if (started.length > 0)
+      await compose.run({ list }, up(started, '--detach', '--no-recreate'), { signal })
+  }
+}
+
+/** Compose 1 puts a sidecar on Docker's bridge if its owner is not running when it is created. */
+function roundsOf(
+  project: Project,
+  config: Config,
+  services: readonly string[],
+): readonly (readonly string[])[] {
+  if (services.length === 0) return []
+  const waits = (name: string) =>
+    project.compose.isFirstGeneration &&
+    ownersOf(config.services[name]).some((owner) => services.includes(owner))
+  return [
+    services.filter((name) => !waits(name)),
+    ...roundsOf(project, config, services.filter(waits)),
+  ]
+}
+
+/** Rejects a recreation that `roundsOf` cannot make safe. @throws CommandError */
+export function checkSidecars(
+  { compose, config, containers }: Project,
+  services: readonly string[],
+): void {
+  const isStopped = (owner: string) =>
+    !containers.some((one) => serviceOf(one) === owner && isStarted(one))
+  for (const name of compose.isFirstGeneration ? services : []) {
+    const owner = ownersOf(config.services[name]).find(isStopped)
+    if (owner !== undefined)
+      throw new CommandError(
+        `Compose 1 can recreate ${name} only while ${owner} runs; start that service`,
+      )
+  }
 }

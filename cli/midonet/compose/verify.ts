@@ -50,6 +50,11 @@ function differencesOf(
     return text !== undefined && !text.includes('$') && text !== container.Labels[key]
   })
   if (lacking.length > 0) return [`${name} does not have the label ${lacking[0]} of the files`]
+  if (
+    service.network_mode?.startsWith('service:') &&
+    !container.HostConfig?.NetworkMode?.startsWith('container:')
+  )
+    return [`${name} has not joined the network of ${service.network_mode}`]
   const lists = listsOf(config, serviceOf(container))
   return (container.State === 'running' ? networks : []).flatMap(({ key, name: network }) => {
     const policy = policies.find((one) => one.container === name && one.network === network)

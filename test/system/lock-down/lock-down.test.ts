@@ -102,7 +102,7 @@ for (const version of ['1.29', '2.26', '5'] as const) {
       t.regex(await midonet('allow --yes backup db:80'), /db now accepts backup:80/)
       t.true(await app.reaches('web', 'www.example.com', 81))
       t.regex(
-        await folder.compose('run --rm --no-deps -T backup sh -c "sleep 1 | nc db 80"'),
+        await folder.compose('run --rm --no-deps -T backup sh -c "sleep 1 | timeout 9 nc db 80"'),
         /hello/,
       )
       t.deepEqual(await app.ids(), running)
