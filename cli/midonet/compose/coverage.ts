@@ -1,5 +1,4 @@
 /** The services of a project to which a policy can apply, and the settings that move their networks to the driver. */
-import { join as shellLine } from 'shlex'
 import { acceptsBridgeOption } from '../../../driver/model/options/docker-option.ts'
 import {
   containerOptionNames,
@@ -18,16 +17,8 @@ import {
   usedNetworks,
   withSidecars,
 } from './config.ts'
-import {
-  isReplica,
-  isStarted,
-  type Listed,
-  labelKeys,
-  type Network,
-  nameOf,
-  serviceOf,
-} from './docker.ts'
 import type { Project } from './project.ts'
+import { describeExternal } from './shared-network.ts'
 
 /** What a policy of a project can cover. */
 export interface Coverage {
@@ -166,70 +157,5 @@ function checkMovable(project: Project, network: UsedNetwork): void {
       `network ${name} has the driver ${present}, on which no list applies. ${leave}`,
     )
   if (actual !== undefined && external && !isMidonet(present))
-    throw new CommandError(`${describeExternal(project, actual)}\n${leave}`)
-}
-
-/** Returns the containers of a network that a recreation of the project's services would leave without it. */
-export function strangersOn(
-  { engine, containers, name }: Project,
-  { Name }: Network,
-): readonly Listed[] {
-  const isEndedRun = (one: Listed) =>
-    one.Labels[labelKeys.project] === name && !isReplica(one) && !isStarted(one)
-  return engine.containers.filter(
-    (one) => isOn(one, Name) && !containers.includes(one) && !isEndedRun(one),
-  )
-}
-
-/** Returns whether a container has a network. */
-export function isOn({ NetworkSettings }: Listed, network: string): boolean {
-  return Object.hasOwn(NetworkSettings?.Networks ?? {}, network)
-}
-
-/** Returns the users of a network, as projects or as single containers. */
-export function describeUsers(containers: readonly Listed[], own: string): string {
-  const users = containers.map((one) => {
-    const project = one.Labels[labelKeys.project]
-    return isReplica(one) && project !== own ? `project ${project}` : `container ${nameOf(one)}`
-  })
-  return [...new Set(users)].join(', ')
-}
-
-/** Other projects would lose the network, so the user must move it. */
-function describeExternal(project: Project, network: Network): string {
-  const { Name, Internal, EnableIPv6, IPAM } = network
-  const others = strangersOn(project, network)
-  const users = project.engine.containers.filter((one) => isOn(one, Name) && isStarted(one))
-  const subnets = IPAM?.Config?.flatMap(({ Subnet }) => (Subnet ? ['--subnet', Subnet] : [])) ?? []
-  const flags = [...(Internal ? ['--internal'] : []), ...(EnableIPv6 ? ['--ipv6'] : []), ...subnets]
-  const replicas = users.filter(isReplica)
-  const directories = new Set(replicas.map(({ Labels }) => Labels[labelKeys.directory] ?? ''))
-  const recreate = (directory: string) => {
-    const services = replicas
-      .filter(({ Labels }) => Labels[labelKeys.directory] === directory)
-      .map(serviceOf)
-    const up = shellLine([
-      ...project.compose.words,
-      'up',
-      '-d',
-      '--force-recreate',
-      ...new Set(services),
-    ])
-    return `(${shellLine(['cd', directory])} && ${up})`
-  }
-  const steps = [
-    ...(users.length > 0 ? [shellLine(['docker', 'stop', ...users.map(nameOf)])] : []),
-    shellLine(['docker', 'network', 'rm', Name]),
-    shellLine(['docker', 'network', 'create', '-d', driverFor(project), ...flags, Name]),
-    ...[...directories].map(recreate),
-    ...users
-      .filter((one) => !isReplica(one))
-      .map((one) => `# create the container ${nameOf(one)} again`),
-  ]
-  const shared =
-    others.length > 0 ? `, and is also used by ${describeUsers(others, project.name)}` : ''
-  return [
-    `the external network ${Name} has the driver ${network.Driver}${shared}. Move it, and run this command again:`,
-    ...steps.map((step) => `  ${step}`),
-  ].join('\n')
+    throw new CommandError(`${describeExternal(project, actual, driverFor(project))}\n${leave}`)
 }

@@ -6,13 +6,14 @@ import type { Client } from '../../client.ts'
 import { CommandError } from '../error.ts'
 import type { Change } from './change.ts'
 import { withSidecars } from './config.ts'
-import { type Coverage, describeUsers, isOn, strangersOn } from './coverage.ts'
+import type { Coverage } from './coverage.ts'
 import { type ConsentOptions, consents, counted, describeChange, say } from './dialog.ts'
-import { nameOf, serviceOf } from './docker.ts'
+import { isOn, nameOf, serviceOf } from './docker.ts'
 import { readPolicies } from './lists.ts'
 import { findOutdated } from './pending.ts'
 import { type Project, projectsBeside } from './project.ts'
 import { checkSidecars, findMoving, recreate, release } from './recreate.ts'
+import { checkUnshared } from './shared-network.ts'
 import { readText, shown, type Texts, writeText } from './user-file.ts'
 import { verify } from './verify.ts'
 
@@ -149,19 +150,9 @@ export function describeStart(
 
 /** Returns the services that must be recreated. @throws CommandError if that would deploy or break something else */
 async function findAffected(project: Project, { config }: Change): Promise<readonly string[]> {
-  const { containers, engine, name } = project
+  const { containers, engine } = project
   const moving = findMoving(project, config, engine.networks)
-  for (const network of moving) {
-    const strangers = strangersOn(project, network)
-    if (strangers.length > 0)
-      throw new CommandError(
-        `network ${network.Name} must be created again, but it is also used by ${describeUsers(strangers, name)}. ` +
-          `Disconnect them, and connect them again afterwards:\n` +
-          strangers
-            .map((one) => `  docker network disconnect ${network.Name} ${nameOf(one)}`)
-            .join('\n'),
-      )
-  }
+  for (const network of moving) checkUnshared(project, network)
   const isChanged = (service: string) =>
     !isDeepStrictEqual(config.services[service], project.config.services[service])
   const changed = containers.filter(

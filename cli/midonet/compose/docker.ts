@@ -67,6 +67,11 @@ export function isStarted({ State }: Listed): boolean {
   return ['running', 'restarting', 'paused'].includes(State)
 }
 
+/** Returns whether a container has a network. */
+export function isOn({ NetworkSettings }: Listed, network: string): boolean {
+  return Object.hasOwn(NetworkSettings?.Networks ?? {}, network)
+}
+
 /** Returns the name of a container. It has further names for its links. */
 export function nameOf({ Names, Id }: Listed): string {
   return Names.find((name) => name.lastIndexOf('/') === 0)?.slice(1) ?? Id.slice(0, 12)

@@ -1,7 +1,8 @@
 /** The unusual projects: the commands find their files, or stop before any change. */
 import test, { type ExecutionContext } from 'ava'
 import { image } from '../../lab/engine.ts'
-import { type Application, server, useMachine } from './world.ts'
+import type { Application } from './application.ts'
+import { server, useMachine } from './world.ts'
 
 const create = useMachine()
 const pair = `services:\n  web: { ${server} }\n  db: { ${server} }\n`
