@@ -12,8 +12,8 @@ import type { ContainerPeer } from '../topology/policy/entry.ts'
 
 /** The limits of the record. */
 export const limits = {
-  /** The time for which the queries for one name are combined into one report. */
-  waitMs: 1_000,
+  /** The time for which the queries for one name are combined. A report follows within twice this time. */
+  waitMs: 500,
   /** The number of names per container that are listed individually in one period. */
   listed: 32,
   periodMs: 300_000,
@@ -30,7 +30,7 @@ export interface DeniedLookup {
   readonly name: string
   /** Whether the queries passed because the list is in observe mode. */
   readonly isObserved: boolean
-  /** Present if the list has the name as a container. Docker has then not found it, and the list has denied nothing. */
+  /** Present if the name means a container. Docker has then not found it, and the list has denied nothing. */
   readonly peer?: ContainerPeer
   readonly queries: number
   /** Unix time in milliseconds. */
@@ -70,17 +70,21 @@ export class DeniedLookups {
     return this.#waiting.size === 0
   }
 
-  add({ endpoint, name: asked, verdict, isIncidental }: JudgedQuery, nowMs: number): void {
+  add(query: JudgedQuery, nowMs: number): void {
+    const { endpoint, verdict, isIncidental, sibling, name: typed } = query
+    const asked = sibling ?? typed
     this.#noteAsked(endpoint, asked)
     if (verdict === 'allowed') return
     const waiting = this.#waiting.get(endpoint) ?? new Map<string, DeniedLookup>()
     this.#waiting.set(endpoint, waiting)
     const hasRoom = waiting.size < limits.recent || waiting.has(asked)
     const isReverse = verdict === 'denied' && reversedAddress(asked) !== undefined
-    const name = (isIncidental !== true || isReverse) && hasRoom ? asked : ''
+    if (sibling !== undefined && !hasRoom) return
+    const name = (isIncidental !== true || isReverse || sibling) && hasRoom ? asked : ''
     const isObserved = verdict === 'observed'
     const lookup = { endpoint, name, isObserved, queries: 1, firstMs: nowMs, lastMs: nowMs }
-    merge(waiting, lookup)
+    const peer = { kind: 'container', name, network: undefined } as const
+    merge(waiting, sibling === undefined ? lookup : { ...lookup, peer })
     if (isIncidental !== true && !hasRoom) this.#dependencies.onDenied?.(lookup)
   }
 
@@ -95,10 +99,9 @@ export class DeniedLookups {
         // The difference is negative after the clock has been set back.
         if (!isAll && Math.abs(nowMs - lookup.firstMs) < limits.waitMs) continue
         waiting.delete(name)
-        const peer = peers.find(
-          (peer) =>
-            name === peer.name || search.some((domain) => name === `${peer.name}.${domain}`),
-        )
+        const isMeant = (peer: ContainerPeer) =>
+          name === peer.name || search.some((domain) => name === `${peer.name}.${domain}`)
+        const peer = peers.find(isMeant) ?? lookup.peer
         if (peer !== undefined) {
           merge(due, { ...lookup, name: peer.name, peer })
           continue

@@ -133,6 +133,9 @@ const silent: ReadonlySet<Reason> = new Set([
   'ct-invalid',
   'icmp-ignored',
   'router-reset',
+  // The proxy's kernel rejects a late answer too, and the proxy's own answer may find its container gone.
+  'dns-proxy-not-dns',
+  'dns-proxy-unknown-alias',
   // A change has overtaken the packet, which may be a reply. The next one gets the verdict of the new topology.
   'balancer-changed',
   'vip-deleted',

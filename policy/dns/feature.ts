@@ -16,6 +16,7 @@ import { DnsProxy } from './proxy.ts'
 import { openRelaySocket, type RelayDependencies } from './relay-sockets.ts'
 import { ConnectedPeers } from './reverse.ts'
 import { UpstreamServers } from './servers.ts'
+import { SiblingLookups } from './siblings.ts'
 import { domainsOf, followResolvConf } from './upstream.ts'
 
 /** The started proxy. */
@@ -73,6 +74,10 @@ export function startDnsProxy(scope: Scope, core: DnsCore): DnsFeature {
   const peers = new ConnectedPeers(scope, (pairs) =>
     awaitWorker(store.revision).then(() => forwarding.call('areConnected', pairs)),
   )
+  const searchOf = (endpoint: string) => [
+    ...domainsOf(containers.records.ofEndpoint(endpoint)?.config?.dnsSearch ?? []),
+    ...servers.search(),
+  ]
   const proxy: DnsProxy = new DnsProxy(scope, {
     store,
     hostId,
@@ -82,6 +87,7 @@ export function startDnsProxy(scope: Scope, core: DnsCore): DnsFeature {
     servers,
     judgeQueries,
     isConnected: (port, address) => peers.has({ port, address }),
+    siblings: new SiblingLookups({ records: containers.records, searchOf }),
     onNewLink,
   })
   scope.watch({
@@ -94,10 +100,6 @@ export function startDnsProxy(scope: Scope, core: DnsCore): DnsFeature {
     },
     resync: () => proxy.resync(),
   })
-  const searchOf = (endpoint: string) => [
-    ...domainsOf(containers.records.ofEndpoint(endpoint)?.config?.dnsSearch ?? []),
-    ...servers.search(),
-  ]
   return {
     lookups: proxy,
     servers,

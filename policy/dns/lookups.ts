@@ -16,8 +16,10 @@ export interface JudgedQuery {
   readonly name: string
   /** `observed` means that the egress list lacks the name, but is in observe mode. */
   readonly verdict: 'allowed' | 'denied' | 'observed'
-  /** Set for a reverse lookup, which many programs make unasked, or its confirmation. It needs no entry. */
+  /** Set for a lookup that needs no DNS entry: a reverse lookup, its confirmation, or the lookup of a `sibling`. */
   readonly isIncidental?: boolean
+  /** The name of the container that the query means, and that Docker has not resolved. See siblings.ts. */
+  readonly sibling?: string
 }
 
 /** Read access to the lookups of this host's containers. */

@@ -50,6 +50,7 @@ import { Prefetcher, prefetchedNames } from './prefetch.ts'
 import type { Served } from './relay-sockets.ts'
 import { Resolver, type ResolverDependencies } from './resolver.ts'
 import type { UpstreamServers } from './servers.ts'
+import type { SiblingLookups } from './siblings.ts'
 import { AddressUpkeep } from './upkeep.ts'
 
 /** The namespace's own addresses. Their subnets contain the proxy's addresses, from which it sees all queries. */
@@ -68,6 +69,7 @@ export interface DnsProxyDependencies {
   readonly servers: UpstreamServers
   readonly judgeQueries: JudgeQueries
   readonly isConnected: ResolverDependencies['isConnected']
+  readonly siblings?: Pick<SiblingLookups, 'mark'>
   /** Makes the forwarding worker look for the proxy's interface. */
   readonly onNewLink: () => void
 }
@@ -142,7 +144,7 @@ export class DnsProxy implements Lookups {
       },
       now: () => scope.clock.now(),
       localityOf: (address) => this.#upkeep.localityOf(address),
-      report: (query) => this.queries.emit(query),
+      report: (query) => this.#report(query),
       onTimeout: (id) => this.#timedOut.note(id, scope.clock.now()),
       onBusy: (id) => this.#noteLimit(id, 'it has too many unanswered queries'),
     }
@@ -238,6 +240,12 @@ export class DnsProxy implements Lookups {
     for (const id of touched) if (this.#plan(id)) isChanged = true
     if (isChanged) this.#reconciled = this.#loop.run()
     this.#upkeep.regroup(relisted.filter(({ host }) => host === hostId))
+  }
+
+  #report(query: JudgedQuery): void {
+    const isUnlisted =
+      query.verdict !== 'allowed' || this.#wanted.get(query.endpoint)?.policy?.observes === true
+    this.queries.emit((isUnlisted && this.#dependencies.siblings?.mark(query)) || query)
   }
 
   /** Each network of a container gets the addresses, because IPv4 and IPv6 may leave through different ones. */

@@ -21,6 +21,7 @@ import {
 import type { VirtualBridgePort, VirtualPort } from '../device/device.ts'
 import type { AnyAddress } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
+import { isIcmpError } from '../walk/walk.ts'
 import { deliver } from './deliver.ts'
 import { asQueryOf } from './dns-relay.ts'
 import {
@@ -45,6 +46,12 @@ export function takesDns(sim: Simulation, finder: DnsProxyFinder, port: VirtualP
   if (client === undefined) return false
   const service = serviceOf(sim)
   if (service === undefined) return false
+  if (!hasPorts(sim)) {
+    // The container's kernel rejects an answer for which its program has stopped waiting. No list has denied that.
+    if (!isIcmpError(sim)) return false
+    sim.drop('icmp-ignored')
+    return true
+  }
   sim.seeTpDst()
   if (tpDst(sim.work) !== dnsPort) return false
   const isIpv4 = typeof service === 'number'
@@ -86,11 +93,11 @@ export function leaveProxy(
   return deliver(sim, port, client.mac)
 }
 
-/** Returns the proxy's address if the packet is unfragmented UDP or TCP to it. */
+/** Returns the proxy's address if the packet is addressed to it. */
 function serviceOf(sim: Simulation): AnyAddress | undefined {
   if (!isUntaggedIp(sim)) return undefined
   const service = etherType(sim.work) === etherTypeIpv4 ? dnsProxyIp : dnsProxyIp6
-  return isAddressedTo(sim, service) && hasPorts(sim) ? service : undefined
+  return isAddressedTo(sim, service) ? service : undefined
 }
 
 function isUntaggedIp(sim: Simulation): boolean {
