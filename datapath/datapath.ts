@@ -260,6 +260,8 @@ export interface SeenTraffic {
    * grows with the packets that have exceeded the quota.
    */
   readonly connections: number
+  /** Set for TCP until the client has sent more than SYNs, which shows that the server has accepted a connection. */
+  readonly isUnaccepted?: true
   /** The estimated number of peers of a merged entry, or else 1. */
   readonly peers: number
   /** Changes when the entry is evicted and created again. */
@@ -286,6 +288,8 @@ export interface SensorPoint {
   readonly isTunnel?: boolean
   /** Whether many public servers are merged. Many public clients always are. */
   readonly mergesServers?: boolean
+  /** Whether UDP multicasts and broadcasts that enter here are counted too. */
+  readonly countsMulticast?: boolean
 }
 
 /** The datapath's record of unicast IP traffic, whether it is forwarded or not. It ignores packets without a point. */

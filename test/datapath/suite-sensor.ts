@@ -4,7 +4,7 @@ import type { SeenTraffic } from '../../datapath/datapath.ts'
 import { quota, unmerged } from '../../datapath/ebpf/sensor/layout.ts'
 import { tupleOf } from '../../forwarder/observe/one-way.ts'
 import { parseIp } from '../../packet/address.ts'
-import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
+import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import { frame } from '../packet/frame.ts'
 import { Net, some, type World } from './net.ts'
 
@@ -78,6 +78,7 @@ function hostOf(world: World) {
 
 export function testSensor(test: TestFn, open: () => World): void {
   testCounting(test, open)
+  testKinds(test, open)
   testDirection(test, open)
   testMerging(test, open)
   testQuota(test, open)
@@ -121,6 +122,34 @@ function testCounting(test: TestFn, open: () => World): void {
     const { sensor } = net.world.reopen().datapath
     const seen = sensor?.read(sensor.takeChanged() ?? '')
     t.is(seen && describe(seen), '6 10.77.0.1 > 10.77.0.2 22 x1')
+  })
+}
+
+function testKinds(test: TestFn, open: () => World): void {
+  test.serial('the sensor notices the first accepted connection after rejected ones', (t) => {
+    const { send, entries } = hostOf(open())
+    for (const port of [40_000, 40_000, 40_001]) {
+      send(a, tcp(addressA, port, addressB, 80))
+      send(b, tcp(addressB, 80, addressA, port, tcpRst | tcpAck))
+    }
+    t.like(entries(), [{ packets: 3, isUnaccepted: true }])
+    // Both packets arrive within the time for which a CPU caches a decision.
+    for (const flags of [tcpSyn, tcpAck]) send(a, tcp(addressA, 40_002, addressB, 80, flags))
+    send(a, tcp(addressA, 40_003, addressB, 80))
+    t.like(entries(), [{ packets: 6, isUnaccepted: undefined }])
+  })
+
+  test.serial('the sensor counts UDP multicasts only at the points that ask for them', (t) => {
+    const { net, sensor, send, lines, firstPlace } = hostOf(open())
+    const point = { place: firstPlace + a, entersOutbound: true, countsMulticast: true }
+    sensor.setPoint({ kind: 'vport', number: net.port(a) }, point)
+    for (const [port, source] of [addressA, addressB].entries()) {
+      const toGroup = (protocol: number, rest: string) =>
+        frame(`${eth('01:00:5e:01:02:03')},${ip(source, '239.1.2.3', protocol)},${rest}`)
+      for (const _ of [1, 2]) send(port, toGroup(17, 'udp(src=7,dst=7)'))
+      send(port, toGroup(1, 'icmp(type=8,code=0)'))
+    }
+    t.deepEqual(lines(), ['17 10.77.0.1 > 239.1.2.3 7 x2'])
   })
 }
 

@@ -1,8 +1,10 @@
 /** The emitter that decides the direction of a packet, and finds or creates the entry that counts it. */
 import {
+  ethDstHighWord,
   inPortWord,
   ipDstWord,
   ipSrcWord,
+  macGroupBit,
   portsWord,
   tunnelIdWord,
 } from '../../../packet/key-fields.ts'
@@ -72,9 +74,12 @@ export function emitEntry(a: Assembler, side: Side): void {
   openEntry(a, frame.key)
   a.label('.request')
   if (side === 'ingress') {
+    a.when(kind, 'eq', kinds.segment, '.active')
+    a.when(kind, 'eq', kinds.syn, '.entry')
     // A request that the container has not received cannot make its packets replies.
     a.load(u32, r1, fp, frame.pointFlags)
     a.when(r1, 'set', pointFlags.isRemote, '.entry')
+    a.label('.active')
   }
   keepActive(a, replyTime.ms)
   a.label('.entry')
@@ -94,6 +99,12 @@ function emitKey(a: Assembler, side: Side): void {
   a.label('.point')
   copyWords(a, [r0, point.place], [fp, frame.key + seenKey.place], 1)
   copyWords(a, [r0, point.flags], [fp, frame.pointFlags], 1)
+  if (side === 'ingress') {
+    a.when(r1, 'set', pointFlags.countsMulticast, '.wanted')
+    a.load(u32, r2, flowKey, 4 * ethDstHighWord)
+    a.when(r2, 'set', macGroupBit, '.done')
+    a.label('.wanted')
+  }
   a.op('and', r1, pointFlags.entersOutbound)
   if (side === 'delivery') a.op('xor', r1, pointFlags.entersOutbound)
   a.op('mul', r1, serviceFlags.isOutbound / pointFlags.entersOutbound)

@@ -23,7 +23,13 @@ export const pointKinds = { vport: 1, tunnelKey: 2, address: 3 } as const
 export const point = { place: 0, flags: 4, size: 8 } as const
 
 /** The flags of a point. `SensorPoint` describes them. */
-export const pointFlags = { entersOutbound: 1, isRemote: 2, isTunnel: 4, mergesServers: 8 } as const
+export const pointFlags = {
+  entersOutbound: 1,
+  isRemote: 2,
+  isTunnel: 4,
+  mergesServers: 8,
+  countsMulticast: 16,
+} as const
 
 /**
  * Field offsets in a key of `seen`. `service` is the protocol, `serviceFlags`, and the server's port in the high 16
@@ -52,7 +58,10 @@ export const seen = {
   /** The 32-bit number of SYNs, and the client of the last one. A SYN from that client is a retransmission. */
   connections: 32,
   lastClient: 36,
-  /** The time until which the reverse packets are replies. */
+  /**
+   * The time until which the reverse packets are replies. For TCP, it is 0 until a packet that is not a SYN, which a
+   * client sends only after the server has accepted a connection.
+   */
   activeUntil: 40,
   /** The time at which the token bucket is full again. */
   refilledAt: 48,

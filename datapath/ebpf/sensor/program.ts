@@ -16,6 +16,7 @@ import {
   protoIcmp,
   protoIcmpv6,
   protoTcp,
+  protoUdp,
 } from '../../../packet/extract.ts'
 import { fragLater, keyWords } from '../../../packet/flow-key.ts'
 import { icmpEchoRequest } from '../../../packet/icmp.ts'
@@ -83,7 +84,7 @@ export function emitSensor(a: Assembler, hasCpu: boolean): void {
     a.store(u64, fp, frame.sighting, r2)
     a.load(u64, now, r2, clock.now)
   }
-  emitService(a)
+  emitService(a, 'ingress')
   if (hasCpu) emitFindSighting(a)
   else emitClock(a)
   emitEntry(a, 'ingress')
@@ -103,7 +104,7 @@ export function emitSensor(a: Assembler, hasCpu: boolean): void {
 export function emitNoteRequest(a: Assembler): void {
   a.begin('noteRequest')
   a.mov(flowKey, r1)
-  emitService(a)
+  emitService(a, 'delivery')
   a.when(kind, 'ne', kinds.datagram, '.done')
   emitClock(a)
   emitEntry(a, 'delivery')
@@ -163,15 +164,23 @@ function emitCount(a: Assembler, hasCpu: boolean): void {
   a.jump('.due')
 }
 
-/** Sets `service` and `kind`. Jumps to `.done` unless the packet is unicast IP and can belong to a request. */
-function emitService(a: Assembler): void {
-  a.load(u32, r1, flowKey, 4 * ethDstHighWord)
-  a.when(r1, 'set', macGroupBit, '.done')
+/**
+ * Sets `service` and `kind`. Jumps to `.done` unless the packet is IP and can belong to a request. Of the multicasts,
+ * only UDP datagrams that enter the datapath can.
+ */
+function emitService(a: Assembler, side: Side): void {
+  a.load(u32, r3, flowKey, 4 * ethDstHighWord)
+  if (side === 'delivery') a.when(r3, 'set', macGroupBit, '.done')
   a.load(u32, r1, flowKey, 4 * ipHeaderWord)
   a.mov(r2, r1)
   a.op('shr', r2, 24)
   a.when(r2, 'eq', fragLater, '.done')
   a.op('and', r1, 0xff)
+  if (side === 'ingress') {
+    a.when(r1, 'eq', protoUdp, '.addressed')
+    a.when(r3, 'set', macGroupBit, '.done')
+    a.label('.addressed')
+  }
   a.mov(service, r1)
   a.load(u32, r2, flowKey, 4 * etherTypeWord)
   a.when(r2, 'eq', etherTypeIpv4, '.ip')

@@ -65,7 +65,9 @@ export class SensorReader implements Sensor {
         ? [selector.scope, ...selector.address]
         : [selector.kind === 'vport' ? this.#numbers.indexOf(selector.number) : selector.number]
     points.keyWords.fill(0, 0, pointKey.size / 4).set([pointKinds[selector.kind], ...words])
-    const flags = (['entersOutbound', 'isRemote', 'isTunnel', 'mergesServers'] as const)
+    const flags = (
+      ['entersOutbound', 'isRemote', 'isTunnel', 'mergesServers', 'countsMulticast'] as const
+    )
       .filter((name) => settings[name] === true)
       .reduce((all, name) => all | pointFlags[name], 0)
     points.valueView.setUint32(point.place, settings.place, true)
@@ -157,6 +159,8 @@ export class SensorReader implements Sensor {
       sample,
       packets: numberAt(seen.firstAt) === 0 ? 0 : numberAt(seen.packets) + sighted.packets,
       connections: (view.getUint32(at + seen.connections, true) + sighted.connections) >>> 0,
+      ...(ipProto(sample) === protoTcp &&
+        numberAt(seen.activeUntil) === 0 && { isUnaccepted: true }),
       peers: isMerged ? estimatePeers(sketch) : 1,
       generation: numberAt(seen.firstAt),
       ageMs,

@@ -167,6 +167,11 @@ export function emitKeepSighting(a: Assembler): void {
   a.mov(r1, 1)
   a.jump('.decided')
   a.label('.counted')
+  a.when(kind, 'ne', kinds.syn, '.cached')
+  // The first segment after a handshake must reach the entry, which `service` now points to.
+  a.load(u64, r1, service, seen.activeUntil)
+  a.when(r1, 'eq', 0, '.due')
+  a.label('.cached')
   a.mov(r1, 0)
   a.label('.decided')
   a.load(u64, r4, fp, frame.sighting)
