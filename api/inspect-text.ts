@@ -49,6 +49,52 @@ export function isDowntime({ code }: FlowGap): boolean {
   return code === 'agent-down' || code === 'agent-killed'
 }
 
+const gapCauses: Readonly<Record<string, string>> = {
+  overload: 'they had too many different addresses and ports',
+  'too-many-names': 'they had too many different TLS server names',
+  'no-sensor': 'the kernel cannot run or attach eBPF programs',
+  'agent-failed': 'the agent failed to handle them; see its log',
+}
+
+/** Describes a gap. The text may have control characters. */
+export function gapText(gap: FlowGap): string {
+  const { code, container, host, reason, isOfDenials, first, last } = gap
+  if (code === 'host-missing') return `The record of host ${host} is missing, because ${reason}.`
+  if (code === 'truncated')
+    return `The record of host ${host} is truncated. Add a filter, or run the command there.`
+  const owner = `${container ? ` of ${container}` : ''}${host ? ` on host ${host}` : ''}`
+  if (code === 'waiting')
+    return `The latest connections${owner} are not recorded yet, because the agent is busy. Try again.`
+  const time = first === undefined || last === undefined ? '' : ` ${spanText(first, last)}`
+  if (code === 'agent-down')
+    return `The agent${owner} was stopped${time}. The denials of that time are missing.`
+  if (code === 'agent-killed')
+    return `The agent${owner} was down${time}, after a crash or a kill. Connections of that time may be missing.`
+  if (isOfDenials) return `Some denials${owner}${time} may be missing: its packets came too fast.`
+  const kind = code === 'agent-failed' ? '' : ' allowed'
+  return `Some${kind} connections${owner}${time} are missing: ${gapCauses[code] ?? code}.`
+}
+
+/** Describes the gaps of a response, and the latest three of the record, the oldest first. */
+export function gapTexts(gaps: readonly FlowGap[]): readonly string[] {
+  const timed = gaps
+    .filter(({ last }) => last !== undefined)
+    .toSorted((a, b) => Date.parse(a.last ?? '') - Date.parse(b.last ?? ''))
+  const earlier = timed.length - 3
+  return [
+    ...(earlier > 0 ? [`Earlier gaps: ${earlier}. midonet flows --json lists them.`] : []),
+    ...new Set([...timed.slice(-3), ...gaps.filter(({ last }) => !last)].map(gapText)),
+  ]
+}
+
+function spanText(first: string, last: string): string {
+  const withDay = (time: string, known: string) =>
+    time.slice(time.startsWith(known.slice(0, 10)) ? 11 : 0, 19).replace('T', ' ')
+  const start = withDay(first, new Date().toISOString())
+  if (first.slice(0, 19) === last.slice(0, 19)) return `at ${start} UTC`
+  return `from ${start} to ${withDay(last, first)} UTC`
+}
+
 /** Summarizes a network policy, as in `ingress, egress (observe mode)`. */
 export function listsText({ ingress, egress, observes }: EndpointSummary['lists'] = {}): string {
   const lists = [ingress && 'ingress', egress && 'egress'].filter(Boolean).join(', ')

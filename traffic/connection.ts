@@ -49,7 +49,7 @@ export interface Connection {
   readonly hello?: Hello | undefined
   /**
    * Present for the sensor's counts of such connections, which do not distinguish the names of one address.
-   * `earlierHello` is the last one that has passed, if all packets belong to connections of earlier events.
+   * `earlierHello` is the last one that has passed, if the packets continue connections of earlier events.
    */
   readonly unattributed?: { readonly earlierHello: Hello | undefined }
   readonly verdict: 'allowed' | 'observed' | 'denied'
@@ -61,12 +61,25 @@ export interface Connection {
    * of an id has it, and the first one after a change.
    */
   readonly path?: { readonly id: number; readonly route: ConnectionRoute | undefined } | undefined
+  /** Set for forwarded TCP connections until the server has accepted one. A later event then lacks it. */
+  readonly isUnaccepted?: true
   /** The number of new TCP connections, and of the client's packets. */
   readonly connections: number
   readonly packets: number
   /** Unix times in milliseconds. */
   readonly firstMs: number
   readonly lastMs: number
+}
+
+/** The UDP datagrams that a container with a policy has just sent to a multicast or broadcast address. */
+export interface Multicast {
+  readonly sender: End
+  readonly group: string
+  readonly port: number
+  /** The endpoints of this host on the sender's bridge that have a policy, including the sender. */
+  readonly neighbors: readonly string[]
+  /** The observed ones among them that have a socket on the port. */
+  readonly listeners: readonly string[]
 }
 
 /** Traffic that is missing from the stream. */
@@ -80,4 +93,5 @@ export interface Gap extends Loss {
 export interface TrafficEvents {
   readonly connections: readonly Connection[]
   readonly gaps: readonly Gap[]
+  readonly multicasts?: readonly Multicast[]
 }

@@ -5,6 +5,7 @@ import type { Scope } from '../runtime/scope.ts'
 import { egressPeersOf } from '../topology/policy/in-force.ts'
 import { reportMissingNames } from './missing-names.ts'
 import { LookupMonitor } from './monitor.ts'
+import { followMulticasts } from './multicasts.ts'
 import { followProxiedClients } from './proxied-clients.ts'
 import { TrafficReader } from './reader.ts'
 import { TrafficStream } from './stream.ts'
@@ -19,7 +20,7 @@ export interface TrafficFeature extends Feature {
 /** Starts the feature. */
 export function startTraffic(
   scope: Scope,
-  core: Pick<Core, 'store' | 'forwarding' | 'names' | 'proxiedClients'>,
+  core: Pick<Core, 'hostId' | 'store' | 'forwarding' | 'names' | 'proxiedClients' | 'sandboxes'>,
   {
     lookups,
     recent,
@@ -27,7 +28,7 @@ export function startTraffic(
     noteDenied,
   }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf' | 'noteDenied'>,
 ): TrafficFeature {
-  const { store, forwarding, names, proxiedClients } = core
+  const { hostId, store, forwarding, names, proxiedClients, sandboxes } = core
   const peersOf = (id: string) => {
     const endpoint = recent.endpoint(id)
     return endpoint === undefined ? [] : egressPeersOf(store, endpoint)
@@ -46,6 +47,9 @@ export function startTraffic(
   })
   followProxiedClients(scope, proxiedClients, store, (connections) =>
     stream.emit({ connections, gaps: [] }),
+  )
+  followMulticasts(scope, { hostId, reports: forwarding.traffic, recent, sandboxes }, (events) =>
+    stream.emit(events),
   )
   reportMissingNames(scope, { stream, reader: store, names })
   return { deniedLookups, stream, traffic: new TrafficReader(forwarding, scope.clock) }

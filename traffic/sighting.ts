@@ -20,7 +20,7 @@ import { entriesOf as listedEntries } from '../topology/policy/list.ts'
 import { isPublic } from '../topology/policy/ranges.ts'
 import type { Reader } from '../topology/store/store.ts'
 import { indexed } from '../values/cache.ts'
-import type { Connection, End, Gap } from './connection.ts'
+import type { Connection, End, Gap, Multicast } from './connection.ts'
 import { entriesOf } from './entries.ts'
 import { type NeighborDependencies, nameNeighbor } from './neighbor.ts'
 
@@ -43,6 +43,10 @@ export interface Sighting extends Omit<PolicyEntry, 'peer'> {
   readonly serverName?: string
   /** Set if the client has sent nothing, so that an entry that checks the name would do as well. */
   readonly isSilent?: true
+  /** Set if the server has accepted none of the TCP connections so far. */
+  readonly isUnaccepted?: true
+  /** Set for a multicast or broadcast. No ingress list can name the link-local address from which some are sent. */
+  readonly multicast?: 'named' | 'link-local'
   /** Set for the many public peers that the kernel has merged. It replaces `address`. */
   readonly isInternet?: true
   /** Set for a client of the port proxy, which only `any` admits. */
@@ -94,6 +98,7 @@ export function sightingOf(
     address: peer.address,
     other: own && findNeighbor(recent, own, peer.address, peer.port)?.id,
     ...(isMerged && { isInternet: true }),
+    ...(connection.isUnaccepted && { isUnaccepted: true }),
     ...(isEgress && hello?.isSilent === false && { serverName: hello.name }),
     ...(isEgress && hello?.isSilent && { isSilent: true }),
   }
@@ -110,8 +115,9 @@ export function sightingsOf(
   if (connection.proxyVerdict !== undefined && verdict !== 'denied' && isObserved(server))
     return [{ ...sightingOf(dependencies, connection, 'ingress'), isProxied: true }]
   if (path === undefined && (hello === undefined || verdict === 'denied')) return []
-  // The entry of a new connection depends on its hello, which is in another event.
-  const isEgress = isObserved(client) && (unattributed === undefined || hello !== undefined)
+  // The entry of a new connection depends on its hello, which is in another event. A rejected one has none.
+  const isKnown = unattributed === undefined || hello !== undefined || connection.isUnaccepted
+  const isEgress = isObserved(client) && isKnown
   const sightings = [
     ...(isEgress ? [sightingOf(dependencies, { ...connection, hello }, 'egress')] : []),
     ...(arrival && isObserved(server) ? [sightingOf(dependencies, connection, 'ingress')] : []),
@@ -120,6 +126,31 @@ export function sightingsOf(
   return sightings.filter(
     ({ protocol = 'icmp', ports }) => protocol === 'icmp' || ports !== undefined,
   )
+}
+
+/** Returns the sightings of a multicast at its sender, if that is observed, and at its listeners. */
+export function sightingsOfMulticast(
+  dependencies: SightingDependencies,
+  { sender, group, port, listeners }: Multicast,
+): readonly Sighting[] {
+  const own = dependencies.recent.endpoint(sender.port)
+  const isNamed = own !== undefined && addressesOfEndpoint(own).includes(sender.address)
+  const shared = {
+    protocol: 'udp',
+    ports: { first: port, last: port },
+    multicast: isNamed ? 'named' : 'link-local',
+  } as const
+  const senders = observedEndpoint(dependencies, sender.port) ? [sender.port] : []
+  const sent = { ...shared, direction: 'egress', address: group, other: undefined } as const
+  const received = { ...shared, direction: 'ingress', address: sender.address } as const
+  return [
+    ...senders.map((endpoint) => ({ ...sent, endpoint })),
+    ...(isNamed ? listeners : []).map((endpoint) => ({
+      ...received,
+      endpoint,
+      other: sender.port,
+    })),
+  ]
 }
 
 /** Returns whether a gap may hide connections of an endpoint. Those of a client also belong to its servers. */
@@ -198,6 +229,11 @@ export function isInternet(
   if (!isPublic(hostCidr(address))) return false
   const local = [...hostAddresses().map(subnetOf), ...virtualSubnets(recent.reader)]
   return !local.some((subnet) => isWithin(address, subnet))
+}
+
+/** Returns whether an address is on a virtual network, where it can pass to any container. */
+export function isVirtual({ recent }: SightingDependencies, address: string): boolean {
+  return virtualSubnets(recent.reader).some((subnet) => isWithin(address, subnet))
 }
 
 function virtualSubnets(reader: Reader): readonly string[] {

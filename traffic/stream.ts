@@ -6,7 +6,7 @@
  *   the server names  connections whose verdict depends on their name; the sensor adds their route, earlier or later
  *   the denials       dropped packets
  *
- * The port proxy adds its clients (proxied-clients.ts).
+ * The port proxy adds its clients (proxied-clients.ts), and multicasts.ts adds what has no single receiver.
  */
 import { LRUCache } from 'lru-cache'
 import type { Denial } from '../forwarder/observe/denials.ts'
@@ -38,6 +38,7 @@ interface Path {
   readonly isOfProxy: boolean
   /** The route, until an event has had it. Its traces take about 5 kB. */
   route: ConnectionRoute | undefined
+  isUnaccepted?: true | undefined
 }
 
 /** The connections of a client to one port of a server, whose start is read. */
@@ -61,6 +62,7 @@ export class TrafficStream extends Emitter<TrafficEvents> {
   readonly #paths = new LRUCache<number, Path>({ max: trafficLimits.routes })
   readonly #inspected = new LRUCache<string, Inspected>({ max: trafficLimits.known })
   #epoch: number | undefined
+  #reportedMs = Date.now()
 
   constructor(scope: Scope, reports: Source<TrafficReport>, recent: RecentContainers) {
     super()
@@ -82,7 +84,9 @@ export class TrafficStream extends Emitter<TrafficEvents> {
 
   #gapsOf({ losses, hasSensor, epoch }: TrafficReport): readonly Gap[] {
     const isRestarted = (this.#epoch ?? epoch) !== epoch
+    const sinceMs = this.#reportedMs
     this.#epoch = epoch
+    this.#reportedMs = Date.now()
     // The new worker uses the ids again.
     if (isRestarted) this.#inspected.clear()
     return [
@@ -92,7 +96,7 @@ export class TrafficStream extends Emitter<TrafficEvents> {
           reason: isUnsensed ? 'no-sensor' : 'overload',
         }),
       ),
-      ...(isRestarted ? [gapOfAll('agent-down')] : []),
+      ...(isRestarted ? [{ ...gapOfAll('agent-down'), sinceMs }] : []),
       ...(hasSensor ? [] : [gapOfAll('no-sensor')]),
     ]
   }
@@ -113,6 +117,7 @@ export class TrafficStream extends Emitter<TrafficEvents> {
   }
 
   #ofForwarded({ id, route, merged, ...counts }: Forwarded): readonly Connection[] {
+    const wasUnaccepted = this.#paths.get(id)?.isUnaccepted === true
     if (route !== undefined)
       this.#paths.set(id, {
         id,
@@ -130,21 +135,24 @@ export class TrafficStream extends Emitter<TrafficEvents> {
       path.route = undefined
       return []
     }
+    path.isUnaccepted = counts.isUnaccepted
     const { client, server } = path.ends
     const dnsNames = merged ? [] : this.#recent.dnsNames(client.port, server.address)
     const connection = { ...path.ends, ...counts, merged, dnsNames, path: takeRoute(path) }
     return path.isInspected && merged === undefined
-      ? this.#ofInspected(connection, path)
+      ? this.#ofInspected(connection, path, wasUnaccepted)
       : [connection]
   }
 
-  #ofInspected(connection: Connection, path: Path): readonly Connection[] {
+  #ofInspected(connection: Connection, path: Path, wasUnaccepted: boolean): readonly Connection[] {
     const key = keyOf(connection.client.port, connection.server.address, connection.port)
     const isContinued = connection.connections === 0
     // A connection that continues without a SYN has started before this worker.
     const inspected = this.#inspected.get(key) ?? { passed: isContinued ? silence : undefined }
     this.#inspected.set(key, { passed: inspected.passed, path })
-    const earlierHello = isContinued ? inspected.passed : undefined
+    // The event of a silent hello may have preceded the news that the server has accepted its connection.
+    const isConfirmed = wasUnaccepted && inspected.passed?.isSilent === true
+    const earlierHello = isContinued || isConfirmed ? inspected.passed : undefined
     const completed = [...(inspected.early?.values() ?? [])].map((seen) =>
       this.#withName({ ...seen, connections: 0 }, path),
     )
@@ -207,6 +215,7 @@ export class TrafficStream extends Emitter<TrafficEvents> {
       ...(!isByPath && { verdict, cause: causeOf(seen) }),
       dnsNames: isMeant ? [name] : resolved,
       hello: { name, isSilent, isExcess },
+      ...(isSilent && (path === undefined || path.isUnaccepted) && { isUnaccepted: true }),
       path: path && takeRoute(path),
       connections,
       packets: connections,

@@ -1,7 +1,14 @@
 /** The output of `midonet flows`: a table, or a stream of lines with `--follow`. */
 
 import { setTimeout as sleep } from 'node:timers/promises'
-import { decisionText, destinationText, isNamedByLookup, namesOf } from '../../api/inspect-text.ts'
+import {
+  decisionText,
+  destinationText,
+  gapText,
+  gapTexts,
+  isNamedByLookup,
+  namesOf,
+} from '../../api/inspect-text.ts'
 import type { FlowGap } from '../../api/inspect-view.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { parseSince } from '../../text/since.ts'
@@ -16,7 +23,6 @@ import { abbreviate, printText } from './terminal.ts'
 export interface FlowsResponse {
   /** The flows, most recent first. */
   readonly flows: readonly (FlowLine & { readonly host?: string })[]
-  /** True if allowed connections may be missing. */
   readonly isCut: boolean
   readonly gaps?: readonly FlowGap[]
   readonly notes?: readonly string[]
@@ -29,28 +35,6 @@ const followAll = { everyMs: 3_000, since: '2m' } as const
 const seenMax = 20_000
 
 const lookupLegend = '? marks a name that is known only from a lookup of the address.'
-
-const gapTexts: Readonly<Record<string, string>> = {
-  overload: 'they had too many different addresses and ports',
-  'too-many-names': 'they had too many different TLS server names',
-  'no-sensor': 'the kernel cannot run or attach eBPF programs',
-  'agent-failed': 'the agent failed to handle them; see its log',
-}
-
-function gapText({ code, container, host, reason }: FlowGap): string {
-  if (code === 'host-missing')
-    return escapeControls(`The record of host ${host} is missing, because ${reason}.`)
-  if (code === 'truncated')
-    return escapeControls(
-      `The record of host ${host} is truncated. Add a filter, or run the command there.`,
-    )
-  const owner = escapeControls(
-    `${container ? ` of ${container}` : ''}${host ? ` on host ${host}` : ''}`,
-  )
-  if (code === 'waiting')
-    return `The latest connections${owner} are not recorded yet, because the agent is busy. Try again.`
-  return `Some allowed connections${owner} are missing: ${gapTexts[code] ?? code}.`
-}
 
 /** Adds the number of merged peers to the name of a side, if it has no address. */
 function withPeers(name: string, address: string, { peers }: FlowLine): string {
@@ -132,7 +116,7 @@ export function formatFlows(
             flows.toReversed().map((flow) => briefCellsOf(flow, width)),
           )
   const legend = width !== undefined && flows.some(isNamedByLookup) ? [lookupLegend] : []
-  return [...lines, ...legend, ...new Set(gaps.map(gapText))].join('\n')
+  return [...lines, ...legend, ...gapTexts(gaps).map(escapeControls)].join('\n')
 }
 
 /**
@@ -150,9 +134,12 @@ export async function followFlows(
   for (let isQuiet = filter.since === undefined; ; isQuiet = false) {
     const { flows, gaps = [] } = await readFlows(client, path)
     // The next request gets the lines that are still waiting.
-    const texts = gaps.filter(({ code }) => code !== 'waiting').map(gapText)
-    for (const text of texts) if (!missing.includes(text)) console.error(text)
-    missing = texts
+    const lasting = gaps.filter(({ code }) => code !== 'waiting')
+    for (const gap of lasting) {
+      const isPast = isQuiet && gap.last !== undefined
+      if (!isPast && !missing.includes(keyOfGap(gap))) console.error(escapeControls(gapText(gap)))
+    }
+    missing = lasting.map(keyOfGap)
     const current = new Map(seen.size < seenMax ? seen : [])
     for (const flow of flows.toReversed()) {
       const name = [flow.host, connectionOf(flow), flow.verdict, flow.cause].join('\n')
@@ -172,6 +159,11 @@ export async function followFlows(
     await sleep(filter.all ? followAll.everyMs : followMs)
     if (filter.all) path = pathOf({ ...filter, since: followAll.since })
   }
+}
+
+/** The end of a gap moves while it lasts. */
+function keyOfGap({ last, ...gap }: FlowGap): string {
+  return JSON.stringify(gap)
 }
 
 function cellsOf(flow: FlowLine): readonly string[] {

@@ -2,11 +2,16 @@
 import type { Forwarder } from '../../forwarder/forwarder.ts'
 import type { TrafficReport } from '../../forwarder/observe/report.ts'
 
+/** The interval at which a busy worker looks for lost upcalls. */
+const checkMs = 1_000
+
 /** Collects the parts of a report, so that those of one connection arrive together. */
 export class TrafficReports {
   readonly #forwarder: Forwarder
   readonly #origin: Pick<TrafficReport, 'hasSensor' | 'epoch'>
   readonly #send: (report: TrafficReport) => void
+  /** The time of the next check. Upcalls are lost only beside others, so an idle worker needs none. */
+  #checkMs: number | undefined
 
   constructor(
     forwarder: Forwarder,
@@ -16,6 +21,12 @@ export class TrafficReports {
     this.#forwarder = forwarder
     this.#origin = origin
     this.#send = send
+  }
+
+  /** Call it after each round, with the number of its upcalls. */
+  flushRound(upcalls: number): void {
+    if (upcalls > 0) this.#checkMs ??= performance.now() + checkMs
+    this.flush()
   }
 
   /** Reads the sensor now, or the sensor and the denials of `ports`, and reports. Returns whether more is waiting. */
@@ -37,13 +48,20 @@ export class TrafficReports {
     if (needsRoutes && !isForced) traffic.step()
     const forwarded = traffic.take(isForced || needsRoutes)
     for (const port of tls.names.takeLosses()) traffic.noteLoss(port)
+    if (this.#checkMs !== undefined && (isForced || performance.now() >= this.#checkMs)) {
+      this.#checkMs = undefined
+      traffic.checkDenials()
+    }
     const losses = traffic.takeLosses()
-    if (!isForced && !needsRoutes && forwarded.length + losses.length === 0) return
+    const multicasts = traffic.takeMulticasts()
+    const count = forwarded.length + losses.length + multicasts.length
+    if (!isForced && !needsRoutes && count === 0) return
     this.#send({
       ...this.#origin,
       forwarded: forwarded.map(atWallTime),
       denials: denials.map(atWallTime),
       serverNames: serverNames.map(atWallTime),
+      multicasts,
       losses,
     })
   }

@@ -280,7 +280,7 @@ function work(
       timer.tick(nowMs)
     }
     sendUpdates(forwarder, send)
-    reports.flush()
+    reports.flushRound(handled)
     if (inbox.isBehind) continue
     const isPreparing = hasTopology && forwarder.prepare()
     // A short round means that the queue is empty.

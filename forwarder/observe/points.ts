@@ -182,7 +182,10 @@ export class Points {
     const key = (vtep ?? this.#topology.bindings.get(port.id))?.tunnelKey
     const keys = key === undefined ? [] : recordedErrands.map((errand) => key ^ errand)
     return [
-      [vtep ? { kind: 'tunnelKey', number: vtep.vni } : { kind: 'vport', number: port.vport }, own],
+      [
+        vtep ? { kind: 'tunnelKey', number: vtep.vni } : { kind: 'vport', number: port.vport },
+        endpoint?.policy === undefined ? own : { ...own, countsMulticast: true },
+      ],
       ...keys.map((number): Point => [{ kind: 'tunnelKey', number }, remote]),
       ...addresses.map((address): Point => [selectorOf(scopeOf(port), address), own]),
     ]

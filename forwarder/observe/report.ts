@@ -15,6 +15,8 @@ export interface Forwarded {
   readonly packets: number
   /** The number of new TCP connections. */
   readonly connections: number
+  /** Set until the server has accepted one of the TCP connections so far. */
+  readonly isUnaccepted?: true
   /** The times on the forwarder's clock. */
   readonly firstMs: number
   readonly lastMs: number
@@ -32,6 +34,13 @@ export interface ConnectionRoute {
   readonly isInspected?: true
 }
 
+/** The UDP multicasts or broadcasts that a container with a policy has sent. They have no single route or verdict. */
+export interface SentMulticast {
+  /** The id of the sender's port. */
+  readonly from: string
+  readonly sent: Tuple
+}
+
 /** Traffic that was not recorded. */
 export interface Loss {
   /** The id of a port, or empty if any port may be affected. */
@@ -47,6 +56,7 @@ export interface TrafficReport {
   readonly forwarded: readonly Forwarded[]
   readonly denials: readonly Denial[]
   readonly serverNames: readonly SeenServerName[]
+  readonly multicasts?: readonly SentMulticast[]
   readonly losses: readonly Loss[]
   readonly hasSensor: boolean
   /** Identifies the run of the forwarder. */

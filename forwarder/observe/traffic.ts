@@ -19,7 +19,7 @@
 
 import type { SeenTraffic, Sensor } from '../../datapath/datapath.ts'
 import { protoTcp } from '../../packet/extract.ts'
-import { ipProto, tunnelId } from '../../packet/key-fields.ts'
+import { ipProto, isEthDstMulticast, tunnelId } from '../../packet/key-fields.ts'
 import type { Problem } from '../../problems/index.ts'
 import { assertInvariant } from '../../runtime/invariant.ts'
 import { Offenders } from '../../runtime/offenders.ts'
@@ -29,7 +29,7 @@ import { contains } from '../../values/lookup.ts'
 import type { Denials } from './denials.ts'
 import { tupleOf } from './one-way.ts'
 import type { Points } from './points.ts'
-import type { ConnectionRoute, Forwarded, Loss } from './report.ts'
+import type { ConnectionRoute, Forwarded, Loss, SentMulticast } from './report.ts'
 import { findRoute, type RouteDependencies } from './route.ts'
 
 /** The limits of recording. */
@@ -104,6 +104,7 @@ export class Traffic {
   readonly #unsensed = new Set<number>()
   readonly #overQuota = new Offenders<string>()
   #reports: Forwarded[] = []
+  readonly #multicasts: SentMulticast[] = []
   #nextId = 0
   #period: Period = { endMs: Number.POSITIVE_INFINITY }
   #evictedMs = Number.NEGATIVE_INFINITY
@@ -124,7 +125,9 @@ export class Traffic {
 
   /** Takes over the entries of the previous agent, which has reported all but the queued ones. */
   adopt(): void {
-    const { sensor, now } = this.#dependencies
+    const { sensor, denials, now } = this.#dependencies
+    // The upcalls that were lost so far belong to the time without an agent, which has its own gap.
+    denials.takeLosses()
     for (let left = limits.known; left > 0; left--) {
       const id = sensor?.takeChanged()
       if (id === undefined) break
@@ -216,8 +219,13 @@ export class Traffic {
       this.#simulateWaiting(steps * limits.simulations, ports)
     }
     denials.catchUp(ports, now())
-    for (const port of denials.takeLosses()) this.noteLoss(port, 'denials')
+    this.checkDenials()
     return [...ports].some((port) => this.#waiting.has(port))
+  }
+
+  /** Notes the ports whose denials may have been missed. */
+  checkDenials(): void {
+    for (const port of this.#dependencies.denials.takeLosses()) this.noteLoss(port, 'denials')
   }
 
   /** Returns and clears the losses. */
@@ -226,6 +234,11 @@ export class Traffic {
     const losses = [...this.#losses.values()]
     this.#losses.clear()
     return losses
+  }
+
+  /** Returns and clears the multicasts. The sensor announces each at most once in `requeueMs`. */
+  takeMulticasts(): readonly SentMulticast[] {
+    return this.#multicasts.length === 0 ? none : this.#multicasts.splice(0)
   }
 
   /** Notes that some traffic of a port was not recorded. */
@@ -371,6 +384,10 @@ export class Traffic {
       this.#lose(known)
       return
     }
+    if (isEthDstMulticast(seen.sample)) {
+      this.#multicasts.push({ from: known.from, sent: tupleOf(seen.sample) })
+      return
+    }
     const firstMs = before.packets === 0 ? now() - seen.ageMs : lastMs
     const unreported = known.unreported ?? { packets: 0, connections: 0, firstMs, lastMs }
     unreported.packets += seen.packets - before.packets
@@ -403,9 +420,10 @@ export class Traffic {
     known.unreported = undefined
     known.newestId = this.#nextId
     if (!known.isListed || unreported === undefined) return
-    const side = seen.isOutbound ? 'server' : 'client'
+    const { isOutbound, isUnaccepted } = seen
+    const side = isOutbound ? 'server' : 'client'
     const merged = seen.kind === 'merged' ? ({ side, peers: seen.peers } as const) : undefined
-    this.#reports.push({ id, route, merged, ...unreported })
+    this.#reports.push({ id, route, merged, ...unreported, ...(isUnaccepted && { isUnaccepted }) })
   }
 
   /** Simulates up to `most` entries, one of each port in turn. */

@@ -173,7 +173,8 @@ export class Resolver {
     if (typeof searchRcode === 'number') return buildEmptyResponse(query, searchRcode)
     const otherwise = servers?.length === 0 ? 'denied' : this.#otherwise
     const isUnlisted = patterns.length === 0
-    const isOfPeer = isUnlisted && this.#otherwise === 'denied' && (await this.#isOfPeer(query))
+    const isEnforced = this.#otherwise === 'denied'
+    const isOfPeer = isUnlisted && (isEnforced ? await this.#isOfPeer(query) : this.#confirms(name))
     if (isOfPeer === undefined) return buildEmptyResponse(query, rcodes.servFail)
     const verdict = !isUnlisted || isOfPeer ? 'allowed' : otherwise
     if (verdict === 'denied') this.#deniedMs.set(name, this.#dependencies.now())
@@ -189,7 +190,8 @@ export class Resolver {
     if (rcode !== undefined) return buildEmptyResponse(query, rcode)
     const answer = await this.#resolve(request, patterns)
     if (answer === undefined) return buildEmptyResponse(query, rcodes.servFail)
-    if (type === types.ptr && this.#otherwise === 'denied' && reversedAddress(name) !== undefined)
+    const isRecorded = isEnforced || this.#policy?.observes === true
+    if (type === types.ptr && isRecorded && reversedAddress(name) !== undefined)
       this.#notePeer(pointersOf(answer).map(({ text }) => text))
     const build = this.#isTransparent ? buildRelayedResponse : buildResponse
     return build(query, answer, responseSize(query, transport, this.#udpSize))
@@ -197,8 +199,8 @@ export class Resolver {
 
   /** Returns whether a query is the reverse lookup of an allowed peer or confirms one, if that is known. */
   async #isOfPeer({ name, type }: DnsQuery): Promise<boolean | undefined> {
-    const { addresses, aliases, isConnected } = this.#dependencies
-    if (aliases.originsOf(this.#endpoint, name).includes(ofPeer)) return true
+    const { addresses, isConnected } = this.#dependencies
+    if (this.#confirms(name)) return true
     const address = type === types.ptr ? reversedAddress(name) : undefined
     if (address === undefined) return false
     if (addresses.isAllowed(this.#endpoint, address) || listsAddress(this.#policy, address))
@@ -208,6 +210,11 @@ export class Resolver {
     if (isPeer === undefined) this.#dependencies.onTimeout(this.#endpoint)
     if (isPeer) this.#notePeer([name])
     return isPeer
+  }
+
+  /** Returns whether a name is that of a recent reverse lookup, or of its answer. */
+  #confirms(name: string): boolean {
+    return this.#dependencies.aliases.originsOf(this.#endpoint, name).includes(ofPeer)
   }
 
   #notePeer(names: readonly string[]): void {

@@ -273,6 +273,14 @@ test('only a connection with another name or protocol gives an entry with /tcp',
   see('44.1.0.1', {})
   see('44.1.0.2', { name: 'never-resolved.example' })
   see('44.1.0.3', { isSilent: true })
+  // Only the sensor shows whether the server has accepted a silent connection, and its news can come last.
+  const sent = { protocol: 6, src: '10.1.0.2', dst: '44.1.0.3', srcPort: 9, dstPort: 443 }
+  const trip = { there: { typedSteps: [] } } as never
+  const packets = { id: 99, connections: 1, packets: 1, firstMs: 0, lastMs: 0 }
+  const route = { from: '2', sent, trip, isInspected: true } as const
+  host.reports.send({ forwarded: [{ ...packets, route, isUnaccepted: true }] })
+  t.true((await host.service('app'))?.egress.includes('d.example/icmp'))
+  host.reports.send({ forwarded: [packets] })
   t.deepEqual((await host.service('app'))?.egress, [
     'a.example:443',
     'b.example:443/tcp',

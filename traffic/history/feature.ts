@@ -17,6 +17,7 @@ import type { TrafficFeature } from '../feature.ts'
 import { limits as readerLimits } from '../reader.ts'
 import { acrossHosts } from './all-hosts.ts'
 import { Gaps } from './gaps.ts'
+import type { FlowLine } from './history.ts'
 import { FlowLog } from './log.ts'
 import { TrafficRecord } from './record.ts'
 import { EntryUsage, type ListUsage } from './usage.ts'
@@ -32,6 +33,8 @@ const limits = {
 export interface FlowsFeature extends Feature {
   /** Lists the connections, including those that the forwarder has not reported yet. @throws ForwardingError */
   readonly list: (filter: FlowFilter) => Promise<FlowList>
+  /** Returns the recorded denials of this host at once, without `isFixed`. */
+  readonly denied: () => readonly FlowLine[]
   /** Returns the use of a service's entries, as far as `list` has read the traffic. See `EntryUsage.of`. */
   readonly usageOf: (owner: Service) => ListUsage
 }
@@ -48,7 +51,13 @@ export function startFlows(
   const gaps = new Gaps(scope, settings)
   const namesSettled = () => containers.inspections.settled()
   const shared = { stateDir: settings.stateDir, names, selector, namesSettled, recent, gaps }
-  const usage = new EntryUsage(scope, { ...shared, hostId, store, queries: lookups.queries })
+  const usage = new EntryUsage(scope, {
+    ...shared,
+    hostId,
+    store,
+    stream,
+    queries: lookups.queries,
+  })
   const record = new TrafficRecord(scope, {
     ...shared,
     trace: quickDependencies(core),
@@ -79,7 +88,11 @@ export function startFlows(
       ...(progress === 'part' ? [{ code: 'overload' }] : []),
       ...(progress === 'nothing' ? [{ code: 'waiting' }] : []),
     ].filter((gap) => filter.dropped !== true || hidesDenials(gap))
-    const notes = [...record.notesOn(filter), ...describeClosures(core, filter)]
+    const notes = [
+      ...record.notesOn(filter),
+      ...record.notesOnLookups(filter),
+      ...describeClosures(core, filter),
+    ]
     return {
       flows,
       isCut: missing.some(isRecentLoss),
@@ -87,8 +100,13 @@ export function startFlows(
       ...(notes.length > 0 && { notes }),
     }
   }
-  const usageOf = (owner: Service) => usage.of(owner)
-  return { routes: flowRoutes(acrossHosts(core, list)), list, usageOf }
+  const listAll = acrossHosts(core, list)
+  return {
+    routes: flowRoutes(listAll),
+    list: listAll,
+    denied: () => record.denied(),
+    usageOf: (owner) => usage.of(owner),
+  }
 }
 
 /** The other gaps are those of the sensor, and of the server names that have passed. */

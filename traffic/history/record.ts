@@ -39,6 +39,9 @@ import type { EntryUse } from './usage.ts'
 export const limits = {
   /** The number of connections and lookups that wait to be described. The route of one takes about 5 kB. */
   waiting: 4_096,
+  /** The number of remarks on the lookups of containers that do not run, and the time for which they are shown. */
+  unresolved: 8,
+  unresolvedMs: 300_000,
   /** The interval of the warnings about losses. */
   lossMs: 60_000,
   /** The time by which a report of a connection's later leg can be newer than that of its first leg. */
@@ -53,7 +56,7 @@ export interface TrafficRecordDependencies {
   readonly gaps: Gaps
   readonly trace: TraceDependencies
   readonly names: Names
-  readonly selector: Pick<Selector, 'findPast' | 'serviceOf'>
+  readonly selector: Pick<Selector, 'find' | 'findPast' | 'serviceOf'>
   /** Resolves when `names` has the containers that are starting. They send packets before Docker names them. */
   readonly namesSettled: () => Promise<void>
   /** The source of the DNS names of addresses. */
@@ -109,7 +112,30 @@ export class TrafficRecord {
   /** Returns the recorded lines that match a filter. */
   list(filter: FlowFilter): readonly FlowLine[] {
     const containersOf = (name: string) => this.#resolve(name)?.containers ?? []
-    return chooseFlows(this.#allowed.list(), this.#denied.list(), filter, containersOf)
+    return chooseFlows(this.#allowed.list(), this.denied(), filter, containersOf)
+  }
+
+  /** Returns all denials, including the earlier ones of a connection. */
+  denied(): readonly FlowLine[] {
+    return this.#denied.list().filter((line) => !isUnresolved(line))
+  }
+
+  /** Returns the remarks on the recent lookups of containers that would still fail. They are not denials. */
+  notesOnLookups(filter: FlowFilter): readonly string[] {
+    const since = filter.since ?? Date.now() - limits.unresolvedMs
+    const unresolved = this.#denied.list().filter(isUnresolved)
+    const containersOf = (name: string) => this.#resolve(name)?.containers ?? []
+    return chooseFlows([], unresolved, { ...filter, since }, containersOf)
+      .slice(0, limits.unresolved)
+      .filter(({ from, to }) => !this.#sharesNetwork(from, to))
+      .map(({ from, to, cause }) => `${from} could not look up ${to}: ${cause}`)
+  }
+
+  #sharesNetwork(container: string, name: string): boolean {
+    const networksOf = (one: string, kinds: readonly Selected['kind'][]) =>
+      this.#dependencies.selector.find(one, kinds)?.endpoints.map(({ network }) => network) ?? []
+    const own = networksOf(container, ['container'])
+    return networksOf(name, ['container', 'service']).some((network) => own.includes(network))
   }
 
   /** Returns the remarks about the names in a filter that match services of several projects, or merged addresses. */
@@ -265,8 +291,14 @@ export class TrafficRecord {
       last: new Date(lastMs).toISOString(),
     }
     if (flow.verdict === 'passed') this.#allowed.add(flow)
+    else if (isUnresolved(flow)) this.#denied.add(flow)
     else this.#dependencies.onDenied(this.#denied.add(flow), packets)
   }
+}
+
+/** Returns whether a line is the lookup of a container that Docker has not found. No list has denied it. */
+function isUnresolved({ causeCode }: FlowLine): boolean {
+  return causeCode === 'peer-not-found'
 }
 
 /** A new name of a container does not change its paths, so the worker does not send them again. */
@@ -278,7 +310,8 @@ function withCurrentNames(known: Known, naming: Naming): Known {
       ? displayName(endpoint, names)
       : known.line[end]
   }
-  const [from, to] = [nameOf('from'), nameOf('to')]
+  const from = nameOf('from')
+  const to = nameOf('to')
   if (from === known.line.from && to === known.line.to) return known
   return {
     ...known,

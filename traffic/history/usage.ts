@@ -1,7 +1,7 @@
 /**
  * The last use of each entry of this host's lists. It does not depend on the size of the history, and it belongs to the
  * service, so it outlives the containers. A connection uses the first entry that matches it. A lookup uses all entries
- * that allow it.
+ * that allow it, and a multicast uses all that may.
  */
 import { join } from 'node:path'
 import { z } from 'zod'
@@ -10,12 +10,14 @@ import type { Selector } from '../../driver/container/select.ts'
 import { fromJsonLines, LineFile, readIfExists } from '../../files/file.ts'
 import { jobOfNetwork } from '../../names/job.ts'
 import type { Names } from '../../names/names.ts'
+import { coversService } from '../../policy/decision.ts'
 import type { JudgedQuery } from '../../policy/dns/lookups.ts'
 import { listsAddress, reversedAddress } from '../../policy/dns/reverse.ts'
 import type { RecentContainers } from '../../policy/recent.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
 import { onStore, type Source } from '../../runtime/trigger.ts'
+import { isWithin } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { type Direction, directions, formatEntry } from '../../topology/policy/entry.ts'
 import { policyInForce } from '../../topology/policy/in-force.ts'
@@ -23,7 +25,7 @@ import { entriesOf, limits as listLimits } from '../../topology/policy/list.ts'
 import { patternsMatching } from '../../topology/policy/names.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Store } from '../../topology/store/store.ts'
-import type { Gap } from '../connection.ts'
+import type { Gap, Multicast, TrafficEvents } from '../connection.ts'
 import { isHiddenBy } from '../sighting.ts'
 
 /** The limits of the record. A use that is discarded counts as a gap of its service. */
@@ -63,6 +65,7 @@ export interface UsageDependencies {
   readonly namesSettled: () => Promise<void>
   readonly selector: Pick<Selector, 'serviceOf'>
   readonly queries: Source<JudgedQuery>
+  readonly stream: Source<TrafficEvents>
   readonly gaps: Source<Gap>
 }
 
@@ -103,7 +106,7 @@ export class EntryUsage {
   #gapMs = Date.now()
 
   constructor(scope: Scope, dependencies: UsageDependencies) {
-    const { stateDir, store, queries, gaps, namesSettled } = dependencies
+    const { stateDir, store, queries, stream, gaps, namesSettled } = dependencies
     const file = join(stateDir, 'used-entries')
     const lines = new LineFile(file, limits.services)
     this.#dependencies = dependencies
@@ -122,6 +125,9 @@ export class EntryUsage {
     const watch = <Event>(name: string, source: Source<Event>, handle: (event: Event) => void) =>
       scope.watch({ name: `flows-usage-${name}`, source, handle, resync })
     watch('lookups', queries, (query) => this.#addLookup(query))
+    watch('multicasts', stream, ({ multicasts = [] }) => {
+      for (const multicast of multicasts) this.#addMulticast(multicast)
+    })
     watch('gaps', gaps, (gap) => this.#noteGap(gap))
     const forget = ({ kind }: { readonly kind: string }) => {
       if (kind !== 'endpoint' && kind !== 'dockerName' && kind !== 'policyList') return false
@@ -182,6 +188,26 @@ export class EntryUsage {
         if (listsAddress({ [direction]: [entry] }, address))
           this.add(endpoint, { direction, entry, lastMs })
       }
+  }
+
+  #addMulticast({ sender, group, port, neighbors }: Multicast): void {
+    const { recent } = this.#dependencies
+    const useAll = (id: string, direction: Direction, address: string) => {
+      for (const listed of entriesOf(
+        policyInForce(recent.reader, recent.endpoint(id)),
+        direction,
+      )) {
+        const { peer } = listed
+        const mayMatch =
+          peer.kind === 'cidr'
+            ? isWithin(address, peer.cidr)
+            : peer.kind === 'any' || (peer.kind === 'container' && direction === 'ingress')
+        if (mayMatch && coversService(listed, 'udp', port))
+          this.add(id, { direction, entry: formatEntry(listed), lastMs: Date.now() })
+      }
+    }
+    useAll(sender.port, 'egress', group)
+    for (const id of neighbors) useAll(id, 'ingress', sender.address)
   }
 
   /** Returns the DNS entries by their names. The empty name has the first entry that allows all other lookups. */

@@ -1,6 +1,6 @@
 /** The observation of one network: the list entries that its services have needed, with replicas merged. */
 import { isDeepStrictEqual } from 'node:util'
-import { addressOf } from '../../topology/cidr.ts'
+import { addressOf, hostCidr } from '../../topology/cidr.ts'
 import {
   asUnchecked,
   type Direction,
@@ -15,9 +15,11 @@ import {
   limits as listLimits,
 } from '../../topology/policy/list.ts'
 import { checksAll, currentMeaning } from '../../topology/policy/name-check.ts'
+import { isPublic as isPublicRange } from '../../topology/policy/ranges.ts'
 import { fieldsOf } from '../../values/fields.ts'
 import { asChecked, isListable, isListableName, isSearchName } from '../entries.ts'
 import type { SharedName } from '../neighbor.ts'
+import { Remarked } from './remarked.ts'
 import { type ServiceSettings, settingsSchema } from './settings.ts'
 
 /** The limits of an observation. */
@@ -56,6 +58,7 @@ export interface ServiceRecord extends Readonly<Record<Direction, Set<string>>> 
   /** The DNS names that it has looked up. */
   readonly lookups: Set<string>
   readonly marks: Set<Mark>
+  readonly remarked: Remarked
 }
 
 /** The names that Docker allows for containers, aliases and networks. */
@@ -115,6 +118,7 @@ export class Observation {
           if (isListable(text, direction)) read.#insert(service, direction, text)
       for (const name of textsOf(fields.lookups)) read.addLookup(service, name)
       for (const mark of marks) if (textsOf(fields.marks).includes(mark)) read.mark(service, mark)
+      service.remarked.addAll(textsOf(fields.remarked))
     }
     read.isChanged = false
     return read
@@ -144,6 +148,7 @@ export class Observation {
         for (const text of record[direction]) this.#insert(service, direction, text)
       for (const lookup of record.lookups) this.addLookup(service, lookup)
       for (const mark of record.marks) this.mark(service, mark)
+      service.remarked.addAll(record.remarked)
     }
   }
 
@@ -181,6 +186,7 @@ export class Observation {
       egress: new Set(),
       lookups: new Set(),
       marks: new Set(),
+      remarked: new Remarked(),
     })
     this.isChanged = true
     return this.services.get(key)
@@ -247,6 +253,7 @@ export class Observation {
     const plain = formatEntry({ peer, protocol, ports })
     const text = isTls ? `${plain}/tls` : plain
     const silent = this.#silent.get(service) ?? new Set<string>()
+    if (service.remarked.delete('unaccepted-egress', plain)) this.isChanged = true
     this.#silent.set(service, silent)
     if (isSilent && (egress.has(plain) || egress.has(`${plain}/tls`))) return
     if (silent.delete(plain) && isTls) this.#size -= Number(egress.delete(plain))
@@ -262,6 +269,7 @@ export class Observation {
   ): void {
     const direction = 'ingress'
     const text = formatEntry(entry)
+    if (service.remarked.delete('unaccepted-ingress', text)) this.isChanged = true
     if (service.ingress.has(text)) return
     if (entry.peer.kind !== 'cidr' && entry.peer.kind !== 'internet') {
       this.#insert(service, direction, text)
@@ -280,6 +288,37 @@ export class Observation {
     const isMany = text === merged || similar.length >= limits.clients
     if (isMany) for (const other of similar) this.#size -= Number(ingress.delete(other))
     this.#insert(service, direction, isMany ? merged : text)
+  }
+
+  /** Notes the entry of TCP connections that their server has not accepted. */
+  addUnaccepted(service: ServiceRecord, direction: Direction, entry: PolicyEntry): void {
+    const { peer, protocol, ports } = entry
+    const text = formatEntry({ peer, protocol, ports })
+    if (!hasEntry(service, direction, text)) this.#remark(service, `unaccepted-${direction}`, text)
+  }
+
+  /** Adds the egress entry of a multicast or broadcast address. */
+  addGroup(service: ServiceRecord, entry: PolicyEntry, isLinkLocal: boolean): void {
+    this.addServer(service, entry)
+    this.#remark(service, isLinkLocal ? 'link-local-multicast' : 'multicast', formatEntry(entry))
+  }
+
+  /** Adds the reverse lookup of an address that is not a peer. A list never has the address of a container. */
+  addReversed(service: ServiceRecord, address: string, isVirtual: boolean): void {
+    const peer = { kind: 'cidr', cidr: hostCidr(address) } as const
+    if (isVirtual) this.#remark(service, 'virtual-reverse', address)
+    else this.#remark(service, 'reverse', formatEntry({ peer, protocol: 'icmp', ports: undefined }))
+  }
+
+  /** Removes the lookups that the services of a project have made for one of them, with a search domain appended. */
+  forgetLookupsOf({ name, project }: ServiceRecord, search: readonly string[]): void {
+    for (const { lookups } of this.servicesOf(project))
+      for (const domain of search)
+        this.#size -= Number(lookups.delete(`${name.toLowerCase()}.${domain}`))
+  }
+
+  #remark(service: ServiceRecord, ...remark: Parameters<Remarked['add']>): void {
+    if (service.remarked.add(...remark)) this.isChanged = true
   }
 
   /** Adds a name that a service has looked up, unless it is another such name with a search domain appended. */
@@ -313,12 +352,24 @@ export class Observation {
 }
 
 /** Returns the egress entries that a service needs, as a list spells them. */
-export function egressOf({ egress }: ServiceRecord): readonly string[] {
-  return [...egress].map((text) => {
+export function egressOf({ egress, remarked }: ServiceRecord): readonly string[] {
+  // A program that resolves any address would fill the list, and still fail for the next one.
+  const reversed = remarked.isFull('reverse') ? [] : remarked.of('reverse')
+  return [...egress, ...reversed].map((text) => {
     const entry = parseEntry(text, 'egress')
     if (entry.protocol !== 'tcp') return text
     return formatEntry(entry.isTls ? asChecked(entry) : asUnchecked(entry))
   })
+}
+
+/** Returns whether a service has needed an entry, its form with `/tls`, or the one for all clients. */
+export function hasEntry(service: ServiceRecord, direction: Direction, text: string): boolean {
+  const entry = parseEntry(text, direction)
+  const isPublicClient = entry.peer.kind === 'cidr' && isPublicRange(entry.peer.cidr)
+  const wider = (['any', ...(isPublicClient ? (['internet'] as const) : [])] as const).map((kind) =>
+    formatEntry({ ...entry, peer: { kind } }),
+  )
+  return [text, `${text}/tls`, ...wider].some((known) => service[direction].has(known))
 }
 
 function keyOf(name: string, project: string): string {

@@ -11,6 +11,7 @@ import { listedServiceOf } from '../../driver/container/name-patterns.ts'
 import { jobOfNetwork } from '../../names/job.ts'
 import { limits as addressLimits } from '../../policy/dns/addresses.ts'
 import type { JudgedQuery, Lookups } from '../../policy/dns/lookups.ts'
+import { reversedAddress } from '../../policy/dns/reverse.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
@@ -27,13 +28,16 @@ import {
   entriesFor,
   isHiddenBy,
   isInternet,
+  isVirtual,
   observedEndpoint,
   type Sighting,
   type SightingDependencies,
   sightingsOf,
+  sightingsOfMulticast,
 } from '../sighting.ts'
 import type { Loss, Observation, ServiceRecord } from './observation.ts'
 import { Observations } from './observations.ts'
+import { type ReverseLookup, ReverseLookups } from './reverse-lookups.ts'
 import type { ServiceSettings } from './settings.ts'
 
 /** The limits of recording. */
@@ -75,6 +79,8 @@ interface Event {
   readonly endpoint: string
   readonly sighting?: Sighting
   readonly lookup?: string
+  /** The address of a reverse lookup that needs an entry. */
+  readonly reversed?: string
   readonly loss?: Loss
 }
 
@@ -86,6 +92,7 @@ export class Observer {
   /** The observed endpoints in the store. */
   readonly #present = new Set<string>()
   readonly #waiting = new Map<string, { readonly event: Event; readonly endMs: number }>()
+  readonly #reverse: ReverseLookups
   readonly #checkLoop: Loop
   readonly #saveLoop: Loop
   #hasNews = false
@@ -95,6 +102,7 @@ export class Observer {
     const { store, lookups, stream } = dependencies
     this.#dependencies = dependencies
     this.#now = dependencies.now ?? Date.now
+    this.#reverse = new ReverseLookups(dependencies)
     this.observations = new Observations(scope, dependencies.folder)
     this.#checkLoop = scope.loop({
       name: 'policy-observe-check',
@@ -137,6 +145,7 @@ export class Observer {
   /** Brings the observations up to date with the datapath. Rejects if the forwarding worker is not running. */
   async update(): Promise<void> {
     this.#hasBacklog = !(await this.#dependencies.readTraffic(limits.backlogMs))
+    this.#addReversed(this.#reverse.take())
     this.#retry()
     this.#countTime()
     this.#hasNews = this.#present.size > 0 || this.#hasBacklog
@@ -153,6 +162,7 @@ export class Observer {
 
   /** Discards the observation of a network, or a project's part of it. Observed containers start a new one. */
   reset(network: string, project?: string): void {
+    this.#addReversed(this.#reverse.take())
     const observation = this.observations.get(network)
     const { selector } = this.#dependencies
     const isSelected = (id: string) =>
@@ -172,6 +182,7 @@ export class Observer {
   }
 
   #close(): void {
+    this.#addReversed(this.#reverse.take())
     for (const { event } of this.#waiting.values()) this.#record(event, true)
     this.#waiting.clear()
     this.#present.clear()
@@ -189,9 +200,10 @@ export class Observer {
   }
 
   #save(): number {
+    this.#addReversed(this.#reverse.take(this.#now()))
     this.#retry()
     this.observations.save()
-    return this.#waiting.size > 0 ? limits.writeMs : idle
+    return this.#waiting.size > 0 || !this.#reverse.isEmpty ? limits.writeMs : idle
   }
 
   #findPresent(): void {
@@ -208,13 +220,18 @@ export class Observer {
     this.#addGap({ port: '', of: 'sent', reason: 'agent-failed' })
   }
 
-  #addTraffic({ connections, gaps }: TrafficEvents): void {
+  #addTraffic({ connections, gaps, multicasts = [] }: TrafficEvents): void {
+    for (const multicast of multicasts)
+      for (const sighting of sightingsOfMulticast(this.#dependencies, multicast))
+        this.#add({ endpoint: sighting.endpoint, sighting })
     for (const gap of gaps) this.#addGap(gap)
     for (const connection of connections) {
       const { client, server, hello } = connection
       if (server.address !== '')
-        for (const sighting of sightingsOf(this.#dependencies, connection))
+        for (const sighting of sightingsOf(this.#dependencies, connection)) {
+          if (!sighting.isUnaccepted) this.#reverse.notePeer(sighting, this.#now())
           this.#add({ endpoint: sighting.endpoint, sighting })
+        }
       else if (hello !== undefined)
         this.#addGap({ port: client.port, of: 'sent', reason: 'overload' })
     }
@@ -271,7 +288,16 @@ export class Observer {
   }
 
   #addLookup({ endpoint, name, isIncidental }: JudgedQuery): void {
-    if (this.#present.has(endpoint) && isIncidental !== true) this.#add({ endpoint, lookup: name })
+    if (!this.#present.has(endpoint)) return
+    const address = isIncidental === true ? reversedAddress(name) : undefined
+    if (isIncidental !== true) this.#add({ endpoint, lookup: name })
+    if (address === undefined) return
+    this.#addReversed(this.#reverse.add({ endpoint, address, atMs: this.#now() }))
+    this.#saveLoop.within(limits.writeMs)
+  }
+
+  #addReversed(lookups: readonly ReverseLookup[]): void {
+    for (const { endpoint, address } of lookups) this.#add({ endpoint, reversed: address })
   }
 
   #add(event: Event): void {
@@ -291,7 +317,7 @@ export class Observer {
   }
 
   /** Returns false if the event must wait for names. With `isLast`, it is recorded as far as possible. */
-  #record({ endpoint: id, sighting, lookup, loss }: Event, isLast: boolean): boolean {
+  #record({ endpoint: id, sighting, lookup, reversed, loss }: Event, isLast: boolean): boolean {
     const dependencies = this.#dependencies
     const endpoint = dependencies.recent.endpoint(id)
     if (endpoint === undefined) return true
@@ -307,18 +333,27 @@ export class Observer {
       return true
     }
     if (lookup !== undefined) observation.addLookup(service, lookup, dependencies.searchOf(id))
-    if (sighting === undefined) return true
+    if (reversed !== undefined)
+      observation.addReversed(service, reversed, isVirtual(dependencies, reversed))
+    if (sighting !== undefined) this.#recordSighting(observation, service, sighting)
+    return true
+  }
+
+  #recordSighting(observation: Observation, service: ServiceRecord, sighting: Sighting): void {
+    const dependencies = this.#dependencies
+    const { endpoint, direction, address, multicast } = sighting
     const projectsWith = (name: string, network: string) =>
       this.observations.get(network)?.projectsWith(name) ?? []
     for (const entry of entriesFor({ ...dependencies, projectsWith }, sighting))
-      if (sighting.direction === 'egress') observation.addServer(service, entry, sighting.isSilent)
-      else observation.addClient(service, entry, (address) => isInternet(dependencies, address))
-    if (sighting.serverName) return true
-    const names =
-      sighting.direction === 'egress' ? dependencies.recent.dnsNames(id, sighting.address) : []
+      if (sighting.isUnaccepted) observation.addUnaccepted(service, direction, entry)
+      else if (direction === 'ingress')
+        observation.addClient(service, entry, (client) => isInternet(dependencies, client))
+      else if (multicast) observation.addGroup(service, entry, multicast === 'link-local')
+      else observation.addServer(service, entry, sighting.isSilent)
+    if (sighting.serverName || sighting.isUnaccepted) return
+    const names = direction === 'egress' ? dependencies.recent.dnsNames(endpoint, address) : []
     if (!names.every(isListableName)) observation.mark(service, 'unlisted-name')
     if (names.length >= addressLimits.namesPerAddress) observation.mark(service, 'shared-address')
-    return true
   }
 
   /** A CNI runtime passes its names at once. A Docker container has its short id as soon as its aliases are known. */
@@ -369,8 +404,12 @@ export class Observer {
     // A network without labels shows its project only in its name.
     if (observation.project === undefined && project && network.startsWith(`${project}_`))
       Object.assign(observation, { project, networkKey: network.slice(project.length + 1) })
+    const known = observation.services.size
     const service = observation.service(name, project)
     if (service === undefined) return undefined
+    // Some versions of Compose start a service before they have created its siblings.
+    if (observation.services.size > known)
+      observation.forgetLookupsOf(service, this.#dependencies.searchOf(id))
     if (listed.lacksAlias) observation.mark(service, 'lacks-alias')
     observation.configure(service, this.#dependencies.settingsOf(id))
     return service

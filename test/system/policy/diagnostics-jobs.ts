@@ -3,6 +3,7 @@ import type { Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
   { files: ['system/policy/diagnostics'], shards: ['faults'] },
+  { files: ['system/policy/record'], shards: ['features'] },
   {
     name: 'policy-console',
     files: ['system/policy/console'],
