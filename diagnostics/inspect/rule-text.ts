@@ -120,6 +120,7 @@ function rarePhrases(reader: Reader, names: Names, condition: Condition): readon
     phrase(condition.icmpDataSrc, (is) => `quoting a packet from ${is}`),
     phrase(condition.icmpDataDst, (is) => `quoting a packet to ${is}`),
     dstRewritten === undefined ? '' : `${dstRewritten ? 'after' : 'without'} DNAT`,
+    condition.isEstablished ? 'in an established connection' : '',
     condition.dnsNames === undefined
       ? ''
       : `to one of ${condition.dnsNames.names.length} DNS names`,

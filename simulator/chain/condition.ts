@@ -37,6 +37,7 @@ import type { VirtualPort, VirtualRule } from '../device/device.ts'
 import { type Check, noVlan } from '../device/rule.ts'
 import { rangeOfSubnet } from '../table/guard.ts'
 import type { AnyAddress } from '../table/tag.ts'
+import { mayOpen } from '../walk/closed-tuples.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp, isIpv4 } from '../walk/walk.ts'
 import { findDnsName } from './dns-names.ts'
@@ -154,6 +155,8 @@ function holdsAboveEthernet(sim: Simulation, check: Check): boolean {
       for (const { first, last } of check.ranges) seeDstPortRange(sim, first, last)
       return isInRanges(tpDst(work), check)
     }
+    case 'isEstablished':
+      return seePorts(sim) && !mayOpen(sim)
     case 'flow':
       return (context.direction(sim) === 'return') === (check.a === 1)
     case 'dnsNames':

@@ -129,6 +129,7 @@ const order: readonly CheckKind[] = [
   'srcPorts',
   'dstGroup',
   'srcGroup',
+  'isEstablished',
   'flow',
   'icmpDataSrc',
   'icmpDataDst',
@@ -146,6 +147,7 @@ function compileCheck(kind: CheckKind, condition: Condition): Check | undefined 
     if (condition.dstRewritten === undefined) return undefined
     return check(kind, !condition.dstRewritten)
   }
+  if (kind === 'isEstablished') return condition.isEstablished && check(kind, false)
   if (kind === 'serverName')
     return condition.serverName === undefined
       ? undefined

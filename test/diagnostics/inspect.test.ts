@@ -255,6 +255,7 @@ test('the text of a rule depends on every field of its condition', async (t) => 
     invert: true,
     fragments: 'header',
     dstRewritten: true,
+    isEstablished: true,
     dnsNames: { names: ['a.example', 'b.example'], isTls: false },
     serverName: 'a.example',
     flow: { is: 'return' },

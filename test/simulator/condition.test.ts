@@ -176,8 +176,9 @@ for (const example of cases) {
 test('every field is covered', (t) => {
   // The server name needs a connection, which test/forwarder/server-name.test.ts has.
   // DNS names need a container's lookups, which test/system/sandbox/lists.test.ts has.
+  // Only a renamed container has a rule for established connections, as in test/system/policy/services.test.ts.
   const fields = Object.keys(conditionSchema.shape).filter(
-    (name) => name !== 'invert' && name !== 'serverName' && name !== 'dnsNames',
+    (name) => !['invert', 'serverName', 'dnsNames', 'isEstablished'].includes(name),
   )
   t.deepEqual(fields.sort(), [...new Set(cases.map(({ field }): string => field))].sort())
 })

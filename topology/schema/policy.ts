@@ -105,6 +105,10 @@ export const conditionSchema = z.strictObject({
   /** The addresses of the packet that is quoted in an ICMP error. */
   icmpDataSrc: match(eitherCidrSchema),
   icmpDataDst: match(eitherCidrSchema),
+  isEstablished: z
+    .literal(true)
+    .optional()
+    .describe('A TCP segment that cannot open a connection. Only the rules of lists have it.'),
   serverName: z
     .string()
     .min(1)

@@ -70,6 +70,7 @@ export const condition: fc.Arbitrary<Condition> = fc
       dstPorts: field(tpPorts),
       flow: field(fc.constantFrom('forward' as const, 'return' as const)),
       dstRewritten: fc.boolean(),
+      isEstablished: fc.constant(true as const),
       icmpDataSrc: field(eitherCidr),
     },
     { requiredKeys: [] },
