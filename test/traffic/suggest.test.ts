@@ -291,49 +291,6 @@ test('only a connection with another name or protocol gives an entry with /tcp',
   t.false((await host.suggest()).isComplete)
 })
 
-test('an entry does not admit a namesake of another project that joins later', async (t) => {
-  const host = await hostOf(t)
-  host.connect('2', '3', 5432)
-  t.deepEqual((await host.service('db'))?.ingress, ['app:5432'])
-  await host.store.transact((draft) => {
-    putContainer(draft, '4')
-    const service = { project: 'wiki', name: 'app' }
-    draft.put('dockerName', { id: '4', host: 'h1', names: ['wiki', 'app', shortId], service })
-  })
-  t.deepEqual((await host.service('db'))?.ingress, ['shop-app-2@shop_default:5432'])
-})
-
-test("an entry keeps another project's container when the own project gets a namesake", async (t) => {
-  const host = await hostOf(t)
-  await host.store.transact((draft) => {
-    putContainer(draft, '4')
-    const service = { project: 'edge', name: 'proxy' }
-    draft.put('dockerName', { id: '4', host: 'h1', names: ['traefik', 'proxy', shortId], service })
-  })
-  host.connect('4', '2', 80)
-  t.deepEqual((await host.service('app'))?.ingress, ['proxy:80'])
-  await host.store.transact((draft) => {
-    putContainer(draft, '5')
-    putNames(draft, '5', 'proxy')
-  })
-  t.deepEqual((await host.service('app'))?.ingress, ['traefik@shop_default:80'])
-})
-
-test("an entry for another project's container does not admit an own namesake that has stopped", async (t) => {
-  const host = await hostOf(t)
-  await host.store.transact((draft) => {
-    putContainer(draft, '4')
-    const service = { project: 'wiki', name: 'app' }
-    draft.put('dockerName', { id: '4', host: 'h1', names: ['wiki', 'app', shortId], service })
-  })
-  await host.store.transact((draft) => {
-    for (const kind of ['dockerName', 'endpoint', 'binding', 'port'] as const)
-      draft.delete(kind, '2')
-  })
-  host.connect('4', '3', 5432)
-  t.deepEqual((await host.service('db'))?.ingress, ['wiki:5432'])
-})
-
 test('the projects on a network have separate lists, entries and resets', async (t) => {
   const host = await hostOf(t)
   await host.store.transact((draft) => {

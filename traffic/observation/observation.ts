@@ -18,7 +18,6 @@ import { checksAll, currentMeaning } from '../../topology/policy/name-check.ts'
 import { isPublic as isPublicRange } from '../../topology/policy/ranges.ts'
 import { fieldsOf } from '../../values/fields.ts'
 import { asChecked, isListable, isListableName, isSearchName } from '../entries.ts'
-import type { SharedName } from '../neighbor.ts'
 import { Remarked } from './remarked.ts'
 import { type ServiceSettings, settingsSchema } from './settings.ts'
 
@@ -33,13 +32,7 @@ export const limits = {
 } as const
 
 const losses = ['overload', 'no-sensor', 'agent-killed', 'unnamed', 'network-full'] as const
-const marks = [
-  'full',
-  'lacks-alias',
-  'unlisted-name',
-  'shared-address',
-  'several-projects',
-] as const
+const marks = ['full', 'unlisted-name', 'shared-address', 'several-projects'] as const
 
 /** A reason for which connections may be missing. */
 export type Loss = (typeof losses)[number]
@@ -195,35 +188,6 @@ export class Observation {
   /** Returns the records of a project. */
   servicesOf(project: string): readonly ServiceRecord[] {
     return [...this.services.values()].filter((record) => record.project === project)
-  }
-
-  /** Returns the projects whose service of this name has a record. Lists ignore the case of names. */
-  projectsWith(service: string): readonly string[] {
-    const wanted = service.toLowerCase()
-    return [...this.services.values()].flatMap(({ name, project }) =>
-      project && name.toLowerCase() === wanted ? project : [],
-    )
-  }
-
-  /** Replaces a name that now matches two projects with the containers that it has meant. */
-  narrow({ name, network, containers }: SharedName): void {
-    for (const service of this.services.values())
-      for (const direction of directions)
-        for (const text of [...service[direction]]) {
-          const entry = parseEntry(text, direction)
-          const { peer } = entry
-          if (peer.kind !== 'container' || peer.name !== name) continue
-          if ((peer.network ?? this.network.toLowerCase()) !== network) continue
-          // Without its network, a name with dots would be a DNS name.
-          const texts = containers.map((container) =>
-            formatEntry({ ...entry, peer: { ...peer, name: container, network } }),
-          )
-          if (texts.length === 0 || !texts.every((added) => isListable(added, direction))) continue
-          service[direction].delete(text)
-          this.#size--
-          this.isChanged = true
-          for (const added of texts) this.#insert(service, direction, added)
-        }
   }
 
   /** Discards the records of a project. */

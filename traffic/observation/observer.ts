@@ -23,7 +23,6 @@ import type { Change, Store } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import type { Gap, TrafficEvents } from '../connection.ts'
 import { isListableName } from '../entries.ts'
-import { findSharedNames } from '../neighbor.ts'
 import {
   entriesFor,
   isHiddenBy,
@@ -262,25 +261,10 @@ export class Observer {
         this.#add({ endpoint: id })
       }
     }
-    if (changes.some(({ kind }) => kind === 'dockerName')) {
-      this.#narrow(changes)
-      this.#retry()
-    }
+    if (changes.some(({ kind }) => kind === 'dockerName')) this.#retry()
     if (!isChanged) return
     this.#countTime()
     this.#saveLoop.within(limits.writeMs)
-  }
-
-  #narrow(changes: readonly Change[]): void {
-    const observations = this.observations.list().filter(({ isRunning }) => isRunning)
-    if (observations.length === 0) return
-    const named = changes.flatMap(({ kind, id, value }) =>
-      kind === 'dockerName' && value ? id : [],
-    )
-    for (const shared of findSharedNames(this.#dependencies, new Set(named))) {
-      for (const observation of observations) observation.narrow(shared)
-      this.#saveLoop.within(limits.writeMs)
-    }
   }
 
   #addPresent(): void {
@@ -342,9 +326,7 @@ export class Observer {
   #recordSighting(observation: Observation, service: ServiceRecord, sighting: Sighting): void {
     const dependencies = this.#dependencies
     const { endpoint, direction, address, multicast } = sighting
-    const projectsWith = (name: string, network: string) =>
-      this.observations.get(network)?.projectsWith(name) ?? []
-    for (const entry of entriesFor({ ...dependencies, projectsWith }, sighting))
+    for (const entry of entriesFor(dependencies, sighting))
       if (sighting.isUnaccepted) observation.addUnaccepted(service, direction, entry)
       else if (direction === 'ingress')
         observation.addClient(service, entry, (client) => isInternet(dependencies, client))
@@ -398,9 +380,8 @@ export class Observer {
     if (names.length === 0) return undefined
     const { network } = observation
     const labelled = this.#dependencies.selector.labelledServiceOf(id)
-    const listed = listedServiceOf(names, network, labelled)
     // The Compose file has the name of the label, even if the container lacks that alias.
-    const { name, project } = labelled ?? listed
+    const { name, project } = labelled ?? listedServiceOf(names, network, undefined)
     // A network without labels shows its project only in its name.
     if (observation.project === undefined && project && network.startsWith(`${project}_`))
       Object.assign(observation, { project, networkKey: network.slice(project.length + 1) })
@@ -410,7 +391,6 @@ export class Observer {
     // Some versions of Compose start a service before they have created its siblings.
     if (observation.services.size > known)
       observation.forgetLookupsOf(service, this.#dependencies.searchOf(id))
-    if (listed.lacksAlias) observation.mark(service, 'lacks-alias')
     observation.configure(service, this.#dependencies.settingsOf(id))
     return service
   }

@@ -9,8 +9,6 @@ const quotedMax = 8
 
 const markTexts: Readonly<Record<Mark, string>> = {
   full: fullNote.message,
-  'lacks-alias':
-    'A container of "docker compose run" was observed. Lists match it by this name only with --use-aliases.',
   'several-projects':
     'Several projects have a service of this name, and these lists combine them. Run the command for each project.',
   'unlisted-name': unlistedNote.message,
