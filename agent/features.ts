@@ -45,18 +45,19 @@ export async function startFeatures(
   await features.start(startDnsForwarder, core, dns)
   await features.start(startPolicy, core, dns)
   const traffic = await features.start(startTraffic, core, dns)
-  const observations = await features.start(startObservations, core, dns, traffic)
+  const flows = await features.start(startFlows, core, dns, traffic)
+  const observations = await features.start(startObservations, core, dns, traffic, flows)
   const reports = await features.start(startReports, core, dns, traffic)
   await features.start(startJobs, core, reports)
   await features.start(startGroupAccess, core)
-  const flows = await features.start(startFlows, core, dns, traffic)
-  await features.start(startPlanner, core, observations, flows)
+  const planner = await features.start(startPlanner, core, observations, flows)
   await features.start(startTraces, core, dns)
-  await features.start(startConsole, core, flows, sections)
+  await features.start(startConsole, core, flows, planner, sections)
   await features.start(startStatus, core, {
     events,
     traffic,
     sections,
+    projectNotes: planner.notes,
     storeUrl: () => cluster.storeUrl,
     isUnderlaySetting: (cluster.member?.host ?? core).settings.underlay !== undefined,
   })

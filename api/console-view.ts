@@ -1,12 +1,16 @@
 /** The data that the agent sends to the console. Both have the same version, so these types are not a stable API. */
+
+import type { Direction } from '../topology/policy/entry.ts'
 import type { HostReport } from '../topology/schema/report.ts'
 import type {
   BalancerSummary,
+  ContainerRef,
   ContainerSummary,
   GroupSummary,
   NetworkSummary,
   RecentConnections,
 } from './inspect-view.ts'
+import type { Denial } from './plan.ts'
 
 /** The response to `GET /console/view?known=STAMP,STAMP`. A part is omitted if the page has its version. */
 export interface ConsoleView {
@@ -32,6 +36,82 @@ export interface TopologyView {
   readonly balancers: readonly BalancerSummary[]
   readonly routers: readonly { readonly id: string; readonly name: string }[]
   readonly addressGroups: readonly { readonly id: string; readonly name: string }[]
+}
+
+/** The body of `POST /console/policies`. `without` has the ids of the denials that the user does not want to allow. */
+export interface PolicyPageRequest {
+  readonly minutes: number
+  readonly without: readonly string[]
+}
+
+/** Its response: the planner's view of all projects. */
+export interface PolicyPage {
+  readonly decisions: readonly Decision[]
+  readonly services: readonly ServicePolicy[]
+  readonly unused: readonly UnusedEntries[]
+  /** The number of services whose record has a gap within the period. None of their entries is called unused. */
+  readonly incomplete: number
+}
+
+/** The denials by the lists of a project, or of a container without one. No list is in two decisions. */
+export interface Decision {
+  /** The name of the project or the container. */
+  readonly name: string
+  readonly isProject: boolean
+  readonly denials: readonly DenialRow[]
+  /** The lists that change, if all denials but those in `without` are allowed. */
+  readonly lists: readonly {
+    readonly service: string
+    readonly direction: Direction
+    readonly kept: readonly string[]
+    readonly added: readonly string[]
+  }[]
+  readonly notes: readonly string[]
+}
+
+/** A denial of a decision. */
+export interface DenialRow extends Denial {
+  readonly id: string
+  /** The client, and the server with its port, as a user would name them. */
+  readonly from: string
+  readonly to: string
+  /** Set if only observe mode has let the traffic pass. The suggestion then has its entry. */
+  readonly isObserved: boolean
+  readonly isByBothLists: boolean
+  /** The name of the other decision whose lists are needed too. */
+  readonly alsoIn?: string | undefined
+  /** Present for a project of Compose. */
+  readonly command?: string | undefined
+}
+
+/** The running containers of a service that has a policy. */
+export interface ServicePolicy {
+  readonly name: string
+  /** Empty for a container without a project. */
+  readonly project: string
+  readonly networks: readonly string[]
+  readonly containers: readonly ContainerRef[]
+  readonly observes: boolean
+  /** The first entries of each list, with its stored lists expanded. */
+  readonly lists: readonly {
+    readonly direction: Direction
+    readonly count: number
+    readonly entries: readonly {
+      readonly entry: string
+      readonly storedList?: string | undefined
+      /** ISO 8601. */
+      readonly lastUse?: string | undefined
+    }[]
+  }[]
+}
+
+/** The first unused entries of a service's list, or of a stored list that is named with its `@`. */
+export interface UnusedEntries {
+  readonly project: string
+  readonly name: string
+  readonly direction: Direction | undefined
+  readonly count: number
+  readonly entries: readonly string[]
 }
 
 /** A host and its latest report. */

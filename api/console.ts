@@ -1,6 +1,6 @@
 /** The routes of the web console. */
 import { LoopbackConsole } from './console-loopback.ts'
-import type { ConsoleView, Preview } from './console-view.ts'
+import type { ConsoleView, PolicyPage, PolicyPageRequest, Preview } from './console-view.ts'
 import { ApiError } from './error.ts'
 import type { InspectRequest } from './inspect.ts'
 import type { Inspected } from './inspect-view.ts'
@@ -12,6 +12,7 @@ import { jsonBody, type Routes, respond } from './routes.ts'
 export interface ConsoleSource {
   view(known: string): Promise<ConsoleView>
   container(request: InspectRequest): Promise<Inspected>
+  policies(request: PolicyPageRequest): Promise<PolicyPage>
   preview(operations: readonly Operation[]): Promise<Preview>
 }
 
@@ -32,6 +33,9 @@ export function consoleRoutes(source: ConsoleSource): Routes {
     )
     app.get('/console/container', ({ query }, response) =>
       respond(response, source.container(readRequest('container', requests.inspect, query))),
+    )
+    app.post('/console/policies', ...jsonBody, ({ body }, response) =>
+      respond(response, source.policies(readRequest('policies', requests.policyPage, body))),
     )
     app.post('/console/preview', ...jsonBody, (request, response) => {
       const body = readRequest('preview', transactionSchema, request.body)

@@ -40,7 +40,7 @@ export interface PlannedList {
   /** The complete list, with all entries that it had. */
   readonly entries: readonly string[]
   readonly added: readonly { readonly entry: string; readonly reason: string }[]
-  /** The entries that it had, and that nothing has used. It is empty after a gap in the record. */
+  /** The entries that it had, and that nothing has used for 7 days. It is empty after a gap in that time. */
   readonly unused: readonly string[]
 }
 
@@ -84,7 +84,15 @@ export function allowCommand({ service, direction, entry }: Allowance, project?:
     ...(project ? ['-p', project] : []),
     ...(direction === 'ingress' ? ['--ingress'] : []),
   ]
-  // A shell would expand the brackets of an IPv6 address.
-  const word = /^[\w.:@/-]+$/.test(entry) ? entry : `'${entry}'`
-  return ['midonet allow', ...options, service, word].join(' ')
+  return ['midonet allow', ...options, service, shellWord(entry)].join(' ')
+}
+
+/** Quotes a canonical entry if a shell would expand it, as it does the brackets of an IPv6 address. */
+export function shellWord(entry: string): string {
+  return /^[\w.:@/-]+$/.test(entry) ? entry : `'${entry}'`
+}
+
+/** Returns the entry of a denial where the user cannot be asked for a port. A lookup then gets that of HTTPS. */
+export function withUsualPort({ entry, lacksPort }: Pick<Denial, 'entry' | 'lacksPort'>): string {
+  return lacksPort ? `${entry}:443` : entry
 }

@@ -33,6 +33,10 @@ export interface LabelledService extends Omit<SuggestedService, 'driverOpts'> {
 export interface ProjectSuggestion {
   readonly project: string
   readonly isComplete: boolean
+  /** A file that Compose loads, into which the labels can be merged. */
+  readonly file?: string
+  /** Set for a stack of Swarm. */
+  readonly isStack?: true
   /** The project's part of each network's observation. */
   readonly networks: readonly Suggestion[]
   readonly services: readonly LabelledService[]

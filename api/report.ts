@@ -1,6 +1,7 @@
 /** The routes behind `midonet policy report`, and their response. */
 
 import type { Source } from '../runtime/trigger.ts'
+import type { Denial } from './plan.ts'
 import { readRequest, requests } from './request.ts'
 import { type Routes, respond } from './routes.ts'
 
@@ -29,6 +30,8 @@ export interface ReportLine {
   readonly service?: string
   /** The reason for a denial that seems to match an entry. */
   readonly cause?: string
+  /** The entry that would end a job's denial. Only the event of its first occurrence has it. */
+  readonly offer?: Pick<Denial, 'entry' | 'lacksPort' | 'warning'> | undefined
   /** Set by `midonet run` for a denial that the job's file expects. */
   readonly isExpected?: true
 }

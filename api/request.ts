@@ -114,6 +114,10 @@ export const requests = {
   console: z.object({
     port: z.coerce.number('must be a number from 1 to 65535').int().min(0).max(65_535).default(0),
   }),
+  policyPage: z.object({
+    minutes: z.number().positive(),
+    without: z.array(z.string().max(1024)).max(4096),
+  }),
   restore: z.object({ text: z.string() }),
   cluster: z.discriminatedUnion('operation', [
     z.object({ operation: z.literal('init'), ...place, encrypts: z.boolean() }),

@@ -20,11 +20,11 @@ const changeCodes = [
 ]
 
 /** Formats the labels of a project. */
-export function formatProject({ networks, services, isComplete }: ProjectSuggestion): string {
+export function formatProject(suggestion: ProjectSuggestion): string {
+  const { networks, services, isComplete } = suggestion
   return joinLines([
     ...headerOf(networks, isComplete),
-    '# Review the lists. To enforce them, save this file as compose.override.yaml,',
-    '# or merge it into an existing one, and run: docker compose up -d',
+    ...stepsOf(suggestion),
     'services:',
     ...services.flatMap((service) => [
       ...startOf(service),
@@ -32,6 +32,22 @@ export function formatProject({ networks, services, isComplete }: ProjectSuggest
       ...mappingOf(service.labels, 6),
     ]),
   ])
+}
+
+/** No label has the `version` of a stack's file. */
+function stepsOf({ project, file, isStack }: ProjectSuggestion): readonly string[] {
+  if (isStack)
+    return [
+      '# Review the lists. To enforce them, save this text as policy.yaml, and run:',
+      `#   docker stack deploy -c YOUR_FILE -c policy.yaml ${project}`,
+      '# Both files must have the same version line, or none.',
+      'version: "3.8"',
+    ]
+  return [
+    `# Review the lists. To enforce them, run: midonet enforce -p ${project}`,
+    `# Or merge this text into ${file ?? 'your Compose file'},`,
+    '# and run: docker compose up -d',
+  ]
 }
 
 /** Formats the lists of one network as endpoint options, because a label would also apply on the other networks. */

@@ -112,7 +112,9 @@ export function requireToken(tokens: () => readonly Token[]): RequestHandler {
     // Traces, plans, previews and dry runs use POST but change nothing and send no packets.
     const isRead =
       ['GET', 'HEAD'].includes(request.method) ||
-      /^\/(trace|path|policy\/plan|console\/preview|v1\/transaction\/check)$/.test(request.path)
+      /^\/(trace|path|policy\/plan|console\/(preview|policies)|v1\/transaction\/check)$/.test(
+        request.path,
+      )
     if (scope === 'read' && !isRead)
       throw new ApiError('FORBIDDEN', 'this token is read-only; use a write token')
     next()

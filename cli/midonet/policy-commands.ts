@@ -53,7 +53,10 @@ export function addPolicyCommands(program: Command): void {
       'A project or network whose containers have run with org.midonet.observe=true',
     )
     .option('-a, --all', 'Combine the observations of all hosts')
-    .addHelpText('after', '\nExample:\n  midonet policy suggest shop >compose.override.yaml')
+    .addHelpText(
+      'after',
+      '\nTo write the lists into your Compose files, run midonet enforce instead.',
+    )
     .action(async (name: string, options: PolicyOptions & { readonly all?: boolean }) => {
       const subject = { name, all: options.all === true }
       if (options.json === true)
@@ -67,8 +70,8 @@ export function addPolicyCommands(program: Command): void {
     })
 
   agentCommand('reset', policy)
-    .description('Discard the observed traffic of a network; the lists in force do not change')
-    .argument('<network>', 'A network or project, which need not exist any more')
+    .description('Discard the observed traffic of a project or network, but not its lists')
+    .argument('<name>', 'A project or network, which need not exist any more')
     .action(async (name: string, options: PolicyOptions) => {
       const { results, isProject } = await withAgent(options, (client) => reset(client, name))
       if (options.json === true) return printJson(isProject ? results : results[0])

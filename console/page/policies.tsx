@@ -1,104 +1,189 @@
 /** The policy page. It starts with what needs a decision: denials, observed applications and unused entries. */
+import { useEffect, useRef, useState } from 'preact/hooks'
+import type { PolicyPage, ServicePolicy, UnusedEntries } from '../../api/console-view.ts'
+import { duration } from '../../text/duration.ts'
 import { groupBy } from '../../topology/group-by.ts'
-import type { PageProps } from '../agent.ts'
-import { findDenials } from '../denials.ts'
+import { linkTo } from '../address.ts'
+import { callApi, type PageProps } from '../agent.ts'
 import { ContainerLinks } from '../links.tsx'
 import { Badge, counted, Filter, Lines, matcher, Table, Toolbar, usePages } from '../parts.tsx'
-import { type ServicePolicy, servicePolicies } from '../policy-use.ts'
-import { chooseConnections, Incomplete, RangeField, rangeOf } from '../traffic.tsx'
-import { DenialCard, SuggestionCard } from './policy-cards.tsx'
+import { Incomplete, RangeField, rangeOf } from '../traffic.tsx'
+import { DecisionCard, SuggestionCard } from './policy-cards.tsx'
 
-/** The number of entries that a cell shows. */
-const entriesMax = 20
+const limits = {
+  /** The number of entries that a cell shows. */
+  entries: 20,
+  /** A use of an entry need not change the view. */
+  refreshMs: 5_000,
+} as const
+
+/** Follows the planner's page. A response never replaces that of a later request. */
+function usePlanner({ view, query }: PageProps, without: readonly string[]) {
+  const [state, setState] = useState<{ page?: PolicyPage; error?: string }>({})
+  const counts = useRef({ sent: 0, shown: 0 })
+  const { minutes } = rangeOf(query)
+  const tick = Math.floor(Date.parse(view.now) / limits.refreshMs)
+  useEffect(() => {
+    const number = ++counts.current.sent
+    const show = (next: typeof state) => {
+      if (number < counts.current.shown) return
+      counts.current.shown = number
+      setState(next)
+    }
+    callApi<PolicyPage>('console/policies', { minutes, without }).then(
+      (page) => show({ page }),
+      (error) => show({ error: error.message }),
+    )
+  }, [view.stamp, view.trafficStamp, tick, minutes, without])
+  return state
+}
 
 /** Renders the page. */
-export function Policies({ view, query }: PageProps) {
-  const matches = matcher(query.filter)
-  const connections = chooseConnections(view, { range: query.range })
-  const all = servicePolicies(view.topology, connections)
-  const policies = all.filter(({ name, project, networks, lists }) =>
-    matches(
-      name,
-      project,
-      networks,
-      ...lists.map(({ entries }) => entries.map(({ entry }) => entry)),
-    ),
-  )
-  const denials = findDenials(view.topology, connections).filter(
-    ({ project, from, to, amendments }) =>
-      matches(project, from, to, ...amendments.map(({ added }) => added)),
-  )
-  const [shown, more] = usePages(denials, 'denial', 5)
-  const period = `in the last ${rangeOf(query).name}`
+export function Policies(props: PageProps) {
+  const { view, query } = props
+  const [without, setWithout] = useState<readonly string[]>([])
+  const { page, error } = usePlanner(props, without)
+  const toggle = (id: string) =>
+    setWithout(without.includes(id) ? without.filter((other) => other !== id) : [...without, id])
   return (
     <>
       <Toolbar title="Policies" query={query}>
         <Filter value={query.filter} hint="Project, service or entry" />
         <RangeField query={query} />
       </Toolbar>
-      {all.length === 0 ? (
+      {query.project && (
+        <p class="hint">
+          Only the project {query.project} is shown. <a href={linkTo('policies')}>Show all</a>
+        </p>
+      )}
+      {page === undefined ? (
+        <p class={error ? 'notice warning' : 'empty'}>{error ?? 'Loading…'}</p>
+      ) : page.services.length + page.decisions.length === 0 ? (
         <p class="empty">
-          No container has a policy. Give a service the label <code>org.midonet.observe=true</code>{' '}
-          and <code>dns: 169.254.0.53</code>, and this page suggests one.
+          No container has a policy. Run <code>midonet observe</code> in the folder of a Compose
+          project, and this page suggests one.
         </p>
       ) : (
-        <>
-          <h2>{denials.length === 0 ? 'No denials' : counted(denials.length, 'denial')}</h2>
-          <p class="hint">
-            {denials.length === 0
-              ? `No list${query.filter ? ' that matches the filter' : ''} lacks an entry for the traffic ${period}.`
-              : 'To allow one, put its lines into the Compose file. A list in driver_opts must be changed there.'}
-          </p>
-          {shown.map((denial) => (
-            <DenialCard key={denial.key} denial={denial} />
-          ))}
-          {more}
-          <Unused policies={policies} period={period} />
-          <Observed policies={policies} now={view.now} />
-          <Lists policies={policies} isOpen={Boolean(query.filter)} />
-        </>
+        <Sections {...props} page={page} without={without} toggle={toggle} />
       )}
-      <Incomplete traffic={view.traffic} />
+      <Incomplete traffic={{ ...view.traffic, moreConnections: 0 }} />
     </>
   )
 }
 
-function Unused({ policies, period }: { policies: readonly ServicePolicy[]; period: string }) {
-  const rows = policies.flatMap((policy) =>
-    policy.lists.flatMap(({ direction, entries }) => {
-      const unused = entries.flatMap(({ entry, packets }) => (packets === 0 ? entry : []))
-      return unused.length === 0 ? [] : { policy, direction, unused }
-    }),
+function Sections({
+  view,
+  query,
+  page,
+  without,
+  toggle,
+}: PageProps & { page: PolicyPage; without: readonly string[]; toggle: (id: string) => void }) {
+  const matches = matcher(query.filter)
+  const isWanted = (project: string | undefined) => (query.project ?? project) === project
+  const policies = page.services.filter(
+    ({ name, project, networks, lists }) =>
+      isWanted(project) &&
+      matches(
+        name,
+        project,
+        networks,
+        ...lists.map(({ entries }) => entries.map(({ entry }) => entry)),
+      ),
   )
+  const unused = page.unused.filter(
+    ({ project, name, entries }) => isWanted(project) && matches(project, name, entries),
+  )
+  const decisions = page.decisions.filter(
+    ({ name, denials }) =>
+      (isWanted(name) || denials.some(({ alsoIn }) => alsoIn === query.project)) &&
+      (matches(name) || denials.some(({ from, to, entry }) => matches(name, from, to, entry))),
+  )
+  const [shown, more] = usePages(decisions, 'application', 5)
+  // A denial by the lists of two applications is in both of their cards.
+  const count = decisions
+    .flatMap(({ denials }) => denials)
+    .filter(
+      ({ direction, alsoIn }) =>
+        direction === 'egress' || !decisions.some(({ name }) => name === alsoIn),
+    ).length
+  const period = `in the last ${rangeOf(query).name}`
+  return (
+    <>
+      <h2>
+        {decisions.length === 0 ? 'No denials' : count === 0 ? 'Denials' : counted(count, 'denial')}
+      </h2>
+      {decisions.length === 0 && (
+        <p class="hint">
+          {`No list${query.filter ? ' that matches the filter' : ''} lacks an entry for the traffic ${period}.`}
+        </p>
+      )}
+      {shown.map((decision) => (
+        <DecisionCard
+          key={`${decision.isProject} ${decision.name}`}
+          decision={decision}
+          without={without}
+          toggle={toggle}
+        />
+      ))}
+      {more}
+      <Unused rows={unused} incomplete={page.incomplete} period={period} />
+      <Observed policies={policies} page={page} now={view.now} />
+      <Lists policies={policies} isOpen={Boolean(query.filter ?? query.project)} now={view.now} />
+    </>
+  )
+}
+
+function Unused({
+  rows,
+  incomplete,
+  period,
+}: {
+  rows: readonly UnusedEntries[]
+  incomplete: number
+  period: string
+}) {
   const [shown, more] = usePages(rows, 'list', 8)
-  if (rows.length === 0) return null
+  if (rows.length + incomplete === 0) return null
   return (
     <>
       <h2>Unused entries</h2>
       <p class="hint">
-        No listed connection has needed these {period}. A rare job may still need them.
+        {rows.length > 0 &&
+          `No traffic has needed these ${period}. A rare job may still need them. `}
+        {incomplete > 0 &&
+          `The record of ${counted(incomplete, 'service')} has a gap ${period}, so their entries are not listed.`}
       </p>
-      <Table
-        name="Unused entries"
-        rows={shown}
-        empty=""
-        columns={{
-          Service: ({ policy }) => [policy.project, policy.name].filter(Boolean).join('-'),
-          List: ({ direction }) => direction,
-          Entries: ({ unused }) => <code>{bounded(unused).join(' ')}</code>,
-        }}
-      />
+      {rows.length > 0 && (
+        <Table
+          name="Unused entries"
+          rows={shown}
+          empty=""
+          columns={{
+            Service: ({ project, name }) => [project, name].filter(Boolean).join('-'),
+            List: ({ direction }) => direction ?? 'stored list',
+            Entries: ({ entries, count }) => <code>{bounded(entries, count).join(' ')}</code>,
+          }}
+        />
+      )}
       {more}
     </>
   )
 }
 
-function bounded(texts: readonly string[]): readonly string[] {
-  const rest = texts.length - entriesMax
-  return rest > 0 ? [...texts.slice(0, entriesMax), `and ${rest} more`] : texts
+function bounded(texts: readonly string[], count: number): readonly string[] {
+  const rest = count - limits.entries
+  return rest > 0 ? [...texts.slice(0, limits.entries), `and ${rest} more`] : texts
 }
 
-function Observed({ policies, now }: { policies: readonly ServicePolicy[]; now: string }) {
+function Observed({
+  policies,
+  page,
+  now,
+}: {
+  policies: readonly ServicePolicy[]
+  page: PolicyPage
+  now: string
+}) {
   const subjects = policies
     .filter(({ observes }) => observes)
     .flatMap(({ project, networks }) =>
@@ -110,12 +195,19 @@ function Observed({ policies, now }: { policies: readonly ServicePolicy[]; now: 
     <>
       <h2>Observed applications</h2>
       {shown.map((subject) => {
-        const [kind, ...name] = subject.split(' ')
+        const [kind, ...words] = subject.split(' ')
+        const name = words.join(' ')
+        const isProject = kind === 'project'
+        // Two blocks for one service would undo each other.
+        const omitted = page.decisions
+          .filter((decision) => (isProject ? decision.name === name : !decision.isProject))
+          .flatMap(({ lists }) => lists.map(({ service }) => service))
         return (
           <SuggestionCard
             key={subject}
-            name={name.join(' ')}
-            isProject={kind === 'project'}
+            name={name}
+            isProject={isProject}
+            omitted={omitted}
             now={now}
           />
         )
@@ -125,20 +217,30 @@ function Observed({ policies, now }: { policies: readonly ServicePolicy[]; now: 
   )
 }
 
-function Lists({ policies, isOpen }: { policies: readonly ServicePolicy[]; isOpen: boolean }) {
+function Lists({
+  policies,
+  isOpen,
+  now,
+}: {
+  policies: readonly ServicePolicy[]
+  isOpen: boolean
+  now: string
+}) {
   const listed = policies.filter(({ lists }) => lists.length > 0)
   const [shown, more] = usePages(
-    [...groupBy(listed, ({ project }) => project ?? 'Without a project')],
+    [...groupBy(listed, ({ project }) => project || 'Without a project')],
     'project',
     20,
   )
   const cellOf = (wanted: string) => (policy: ServicePolicy) => {
-    const { entries } = policy.lists.find(({ direction }) => direction === wanted) ?? {}
+    const { entries, count = 0 } = policy.lists.find(({ direction }) => direction === wanted) ?? {}
     if (!entries?.length) return entries ? 'none' : 'not filtered'
-    const texts = entries.map(
-      ({ entry, packets }) => `${entry} (${packets ? counted(packets, 'packet') : 'unused'})`,
-    )
-    return <Lines items={bounded(texts)} />
+    const texts = entries.map(({ entry, storedList, lastUse }) => {
+      const seconds = Math.round((Date.parse(now) - Date.parse(lastUse ?? now)) / 1000)
+      const use = lastUse ? `used ${duration(Math.max(0, seconds))} ago` : 'no use recorded'
+      return `${entry}${storedList ? ` of @${storedList}` : ''} (${use})`
+    })
+    return <Lines items={bounded(texts, count)} />
   }
   if (shown.length === 0) return null
   return (

@@ -1,7 +1,13 @@
 /** The backend of the web console. */
 
 import { createHash } from 'node:crypto'
-import type { ConsoleView, Preview, TopologyView } from '../../api/console-view.ts'
+import type {
+  ConsoleView,
+  PolicyPage,
+  PolicyPageRequest,
+  Preview,
+  TopologyView,
+} from '../../api/console-view.ts'
 import type { InspectRequest } from '../../api/inspect.ts'
 import type { Inspected, RecentConnections } from '../../api/inspect-view.ts'
 import type { Operation } from '../../api/operation.ts'
@@ -12,8 +18,9 @@ import { describeProblems } from '../../problems/index.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { isOfPolicy } from '../../topology/policy/ids.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
-import type { HostReport } from '../../topology/schema/report.ts'
+import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
 import type { FlowsFeature } from '../../traffic/history/feature.ts'
+import type { PlannerFeature } from '../../traffic/plan/feature.ts'
 import { errorMessage } from '../../values/error.ts'
 import { reportedFlow } from '../inspect/connections.ts'
 import { type DetailsDependencies, describeObject } from '../inspect/details.ts'
@@ -53,6 +60,7 @@ interface Shown {
 export interface ConsoleDependencies extends InspectorDependencies, Pick<Core, 'settings'> {
   readonly forwarding: Pick<Core['forwarding'], 'status' | 'call'>
   readonly listFlows: FlowsFeature['list']
+  readonly overview: PlannerFeature['overview']
   readonly sections: () => StatusSections
 }
 
@@ -124,6 +132,12 @@ export class Console {
     return describeObject(sources, found, [])
   }
 
+  /** Returns the policy page. Unlike the view, it covers all denials that the hosts have reported. */
+  async policies(request: PolicyPageRequest): Promise<PolicyPage> {
+    const { traffic } = this.#current(await this.#reports.collect())
+    return this.#dependencies.overview(request, traffic.all.connections)
+  }
+
   /** Lists the connections whose verdict a transaction would change. It throws the transaction's errors. */
   async preview(operations: readonly Operation[]): Promise<Preview> {
     const { store, names } = this.#dependencies
@@ -171,13 +185,13 @@ function stamped<T>(value: T): Stamped<T> {
 /** Limits allowed and denied connections separately, so that busy clients cannot hide the denials. */
 function latestOf({
   connections: all,
-  incompleteHosts,
+  ...losses
 }: DetailsDependencies['traffic']): RecentConnections {
   const counts = { allowed: 0, denied: 0 }
   const connections = all.filter(
     ({ verdict }) => ++counts[verdict === 'passed' ? 'allowed' : 'denied'] <= limits.connections,
   )
-  return { connections, moreConnections: all.length - connections.length, incompleteHosts }
+  return { connections, moreConnections: all.length - connections.length, ...losses }
 }
 
 async function collectReport(scope: Scope, dependencies: ConsoleDependencies): Promise<HostReport> {
@@ -223,6 +237,7 @@ async function collectReport(scope: Scope, dependencies: ConsoleDependencies): P
     traffic: {
       allowed: flows.filter(({ verdict }) => verdict === 'passed').map(reportedFlow),
       isComplete: listed?.isCut === false,
+      gaps: listed?.gaps?.slice(-reportLimits.gaps) ?? [],
     },
     talks: [],
     hasMoreTalks: false,

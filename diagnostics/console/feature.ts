@@ -11,11 +11,12 @@ import { Console, type ConsoleDependencies } from './console.ts'
 /** Starts the exchange of reports with other hosts. It sets no timer while no console is open. */
 export function startConsole(
   scope: Scope,
-  core: Omit<ConsoleDependencies, 'listFlows' | 'sections'>,
+  core: Omit<ConsoleDependencies, 'listFlows' | 'overview' | 'sections'>,
   flows: Pick<FlowsFeature, 'list'>,
+  { overview }: Pick<ConsoleDependencies, 'overview'>,
   sections: () => StatusSections,
 ): Feature {
-  const source = new Console(scope, { ...core, listFlows: flows.list, sections })
+  const source = new Console(scope, { ...core, listFlows: flows.list, overview, sections })
   return {
     routes(app) {
       consoleRoutes(source)(app)

@@ -109,12 +109,16 @@ export class Reports {
 }
 
 function truncate(report: HostReport): HostReport {
-  const { allowed, isComplete } = report.traffic
+  const { allowed, isComplete, ...others } = report.traffic
   const fits =
     allowed.length <= reportLimits.allowed && report.refused.length <= reportLimits.refused
   return {
     ...report,
-    traffic: { allowed: firstLines(allowed, reportLimits.allowed), isComplete: isComplete && fits },
+    traffic: {
+      ...others,
+      allowed: firstLines(allowed, reportLimits.allowed),
+      isComplete: isComplete && fits,
+    },
     problems: report.problems.slice(0, reportLimits.problems),
     tunnels: report.tunnels.slice(0, reportLimits.tunnels),
     sessions: report.sessions.slice(0, reportLimits.sessions),

@@ -29,6 +29,9 @@ export function trafficOf(
       .filter((id) => reports.get(id)?.traffic.isComplete !== true)
       .map(nameOf)
       .sort(),
+    gaps: [...reports.values()].flatMap(({ id, traffic }) =>
+      (traffic.gaps ?? []).map((gap) => ({ ...gap, host: nameOf(id) })),
+    ),
   }
 }
 

@@ -22,7 +22,7 @@ export interface HostFlows {
 export function reportedFlow(flow: Flow): Flow {
   const { from, to, src, dst, protocol, port, verdict, cause, packets, last } = flow
   const { dnsNames, allowedBy, allowingEntries, causeCode, deniedBy, ingressEntry } = flow
-  const { serverName, connections, isUnattributed } = flow
+  const { serverName, connections, isUnattributed, fromContainer, toContainer, isFixed } = flow
   return {
     from,
     to,
@@ -43,6 +43,9 @@ export function reportedFlow(flow: Flow): Flow {
     ...(causeCode !== undefined && { causeCode }),
     ...(deniedBy !== undefined && { deniedBy }),
     ...(ingressEntry !== undefined && { ingressEntry }),
+    ...(fromContainer !== undefined && { fromContainer }),
+    ...(toContainer !== undefined && { toContainer }),
+    ...(isFixed && { isFixed }),
   }
 }
 
@@ -61,11 +64,12 @@ export function combineFlows(inventory: ClusterInventory, all: readonly HostFlow
       const server: Peer =
         protocol === 'dns'
           ? { type: 'outside', name: to }
-          : (vipServerOf(flow, () => peerOf(dst, dst, host)) ?? peerOf(to, dst, host))
+          : (vipServerOf(flow, () => peerOf(dst, dst, host)) ??
+            peerOf(to, dst, flow.toContainer?.host ?? host))
       const line: Connection = {
         ...reportedFlow(flow),
         host,
-        client: peerOf(from, src, host),
+        client: peerOf(from, src, flow.fromContainer?.host ?? host),
         server,
       }
       const key = connectionOf(flow)

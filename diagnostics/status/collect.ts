@@ -28,6 +28,8 @@ export interface StatusDependencies
   readonly forwarding: Pick<Core['forwarding'], 'status'>
   readonly gateway: Pick<Core['gateway'], 'passes'>
   readonly sections: () => StatusSections
+  /** Returns the notes about projects with new denials or in observe mode. */
+  readonly projectNotes: () => readonly string[]
   /** Returns the URL of a managed cluster's store, which replaces the setting. */
   readonly storeUrl: () => string | undefined
 }
@@ -86,6 +88,7 @@ export async function collectStatus(
   const notes = [
     describeNamesakes(store, hostId, names, docker.networks) ?? [],
     dependencies.containers.notes(),
+    dependencies.projectNotes(),
   ].flat()
   return {
     ...initial,

@@ -13,7 +13,7 @@ import { addDerivedProblems } from './problems.ts'
 
 /** The other features that the status reads. */
 export interface StatusFeatureDependencies
-  extends Pick<StatusDependencies, 'sections' | 'storeUrl'> {
+  extends Pick<StatusDependencies, 'sections' | 'projectNotes' | 'storeUrl'> {
   readonly events: Pick<EventsFeature, 'record'>
   readonly traffic: Pick<TrafficFeature, 'deniedLookups'>
   /** False if the underlay is the host's address in a managed cluster, which the operator has not set. */
@@ -24,10 +24,17 @@ export interface StatusFeatureDependencies
 export function startStatus(
   scope: Scope,
   core: Omit<Core, 'sandboxes' | 'deletionGuard'>,
-  { events, traffic, sections, storeUrl, isUnderlaySetting }: StatusFeatureDependencies,
+  {
+    events,
+    traffic,
+    sections,
+    projectNotes,
+    storeUrl,
+    isUnderlaySetting,
+  }: StatusFeatureDependencies,
 ): Feature {
   const { timers, forwarding, driverCalls } = core
-  const dependencies = { ...core, sections, storeUrl }
+  const dependencies = { ...core, sections, projectNotes, storeUrl }
   addDerivedProblems(scope, core, isUnderlaySetting)
   const metrics = new Metrics(scope, dependencies)
   const count = <Report>(name: string, source: Source<Report>, handle: (report: Report) => void) =>

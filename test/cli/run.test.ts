@@ -3,6 +3,7 @@ import { linkSync, mkdirSync, readFileSync, renameSync, symlinkSync, writeFileSy
 import { join, relative } from 'node:path'
 import test from 'ava'
 import { parseDockerArguments } from '../../cli/midonet/run/arguments.ts'
+import type { ReportLine } from '../../api/report.ts'
 import { checkExpected, formatDenial, isExpected } from '../../cli/midonet/run/denials.ts'
 import { selectedSocket } from '../../cli/midonet/run/engine.ts'
 import { parseServices } from '../../cli/midonet/run/invocation.ts'
@@ -96,9 +97,19 @@ test('an expected denial excuses only what it names', (t) => {
     t.throws(() => checkExpected(expected, [entry]), { message: /the mark denies nothing/ })
 })
 
-test('a job cannot put a wildcard or a command into the remedy of its denial', (t) => {
-  for (const name of ['*.example.com', 'any', '$(id).example.com', 'a.example;id'])
-    t.notRegex(formatDenial('job', denial(name)), /policy add/)
+test('the notice of a denial has the command for the entry that the agent offers', (t) => {
+  const notice = (name: string, offer: ReportLine['offer']) =>
+    formatDenial('job', { ...denial(name), offer })
+  t.is(notice('*.example.com', undefined), 'denied the lookup of *.example.com')
+  t.regex(
+    notice('a.example', { entry: 'a.example', lacksPort: true }),
+    /; to allow HTTPS, run: midonet policy add --job job a.example:443$/,
+  )
+  t.regex(notice('[2001:db8::1]:80', { entry: '[2001:db8::1]:80' }), /job '\[2001:db8::1]:80'$/)
+  t.regex(
+    notice('a.example:443', { entry: 'a.example:443/tcp', warning: 'ends' }),
+    /without a check/,
+  )
 })
 
 test('the last value of each variable names a proxy', (t) => {

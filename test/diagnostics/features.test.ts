@@ -17,6 +17,8 @@ import { openMemoryStore } from '../../topology/store/memory.ts'
 import { startTraces } from '../../trace/feature.ts'
 import { startTraffic } from '../../traffic/feature.ts'
 import { startFlows } from '../../traffic/history/feature.ts'
+import { startObservations } from '../../traffic/observation/feature.ts'
+import { startPlanner } from '../../traffic/plan/feature.ts'
 import { limits as readerLimits } from '../../traffic/reader.ts'
 import { fill, host } from '../bench/trace.ts'
 import { scopeOf } from '../runtime/scope.ts'
@@ -38,16 +40,23 @@ async function start(t: ExecutionContext, settings: ScopeSettings = {}) {
   const dns = startDnsProxy(scope, core)
   const traffic = startTraffic(scope, core, dns)
   const flows = startFlows(scope, core, dns, traffic)
+  const planner = startPlanner(
+    scope,
+    core,
+    startObservations(scope, core, dns, traffic, flows),
+    flows,
+  )
   const features = [
     events,
     traffic,
     flows,
     startTraces(scope, core, dns),
-    startConsole(scope, core, flows, sections),
+    startConsole(scope, core, flows, planner, sections),
     startStatus(scope, core, {
       events,
       traffic,
       sections,
+      projectNotes: planner.notes,
       storeUrl: () => undefined,
       isUnderlaySetting: false,
     }),

@@ -15,7 +15,12 @@ function start(t: ExecutionContext, store: Store, sections = {}) {
   const scope = scopeOf(t)
   const core = coreOf(scope, store)
   addDerivedProblems(scope, core, true)
-  const dependencies = { ...core, sections: () => sections, storeUrl: () => undefined }
+  const dependencies = {
+    ...core,
+    sections: () => sections,
+    projectNotes: () => [],
+    storeUrl: () => undefined,
+  }
   return { scope, core, status: (check = false) => collectStatus(scope, dependencies, { check }) }
 }
 
@@ -82,6 +87,7 @@ test('a slow listing of networks does not make a responsive Docker a problem', a
       ...core,
       docker,
       sections: () => ({}),
+      projectNotes: () => [],
       storeUrl: () => undefined,
     })
     await clock.advance(mirrorLimits.commandMs)

@@ -39,7 +39,7 @@ test('the record outlives containers and the agent, and counts only their time',
   t.deepEqual(readdirSync(host.folder), [])
   await t.throwsAsync(host.suggest(), {
     code: 'NOT_FOUND',
-    message: /has run in observe mode; set/,
+    message: /has run in observe mode; run midonet observe/,
   })
   await t.throwsAsync(host.api.suggest('default'), { message: /did you mean shop_default\?/ })
 })

@@ -16,11 +16,14 @@ import type { Endpoint } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { observationHandlers } from '../../traffic/observation/handlers.ts'
+import type { Observation } from '../../traffic/observation/observation.ts'
 import { Observer } from '../../traffic/observation/observer.ts'
 import type { ServiceSettings } from '../../traffic/observation/settings.ts'
+import { listPlanner } from '../../traffic/plan/suggested.ts'
 import { TrafficStream } from '../../traffic/stream.ts'
 import { selectorOf } from '../driver/selector.ts'
 import { scopeOf } from '../runtime/scope.ts'
+import { serviceSourcesOf } from './planned-host.ts'
 import { Reports } from './reports.ts'
 
 export const shortId = '0123456789ab'
@@ -123,6 +126,8 @@ export async function hostOf(t: ExecutionContext) {
       selector: selectorOf(store, names),
       queries: new HostQueries(scope, store, parts.hostId),
       refreshNames: async () => {},
+      plannerOf: async (observations: readonly Observation[]) =>
+        listPlanner(serviceSourcesOf(store, names), observations, []),
       containers: () => [],
       exposures: new Map(),
       closuresOf: () => [],

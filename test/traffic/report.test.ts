@@ -74,6 +74,7 @@ async function hostOf(t: ExecutionContext) {
       nameOf,
       containerOf: (endpoint) => ({ id: `f00d${nameOf(endpoint)}`, service: undefined }),
       searchOf: () => ['corp.test'],
+      offerFor: () => undefined,
       nameUpdates: new Emitter(),
     })
     return {

@@ -7,8 +7,10 @@ import { hostAddressesOf } from '../../driver/model/policy/host-peers.ts'
 import type { DnsFeature } from '../../policy/dns/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { TrafficFeature } from '../feature.ts'
+import type { FlowsFeature } from '../history/feature.ts'
+import { listPlanner } from '../plan/suggested.ts'
 import { coverageReader } from './coverage.ts'
-import { observationHandlers } from './handlers.ts'
+import { type ObservationDependencies, observationHandlers } from './handlers.ts'
 import { Observer } from './observer.ts'
 import { settingsOf } from './settings.ts'
 
@@ -35,6 +37,7 @@ export function startObservations(
   >,
   { lookups, recent, searchOf }: Pick<DnsFeature, 'lookups' | 'recent' | 'searchOf'>,
   { traffic, stream }: TrafficFeature,
+  flows: Pick<FlowsFeature, 'list'>,
 ): ObservationsFeature {
   const { settings, hostId, store, links, names, docker, containers, selector } = core
   // Late traffic must not make a removed network count as that of another driver.
@@ -64,13 +67,16 @@ export function startObservations(
     folder: join(settings.stateDir, 'observations'),
     readTraffic: async (withinMs) => (await traffic.read(withinMs)) === 'all',
   })
-  const dependencies = {
+  const dependencies: ObservationDependencies = {
     reader: store,
     hostId,
     names,
     selector,
     observer,
     queries: core.queries,
+    async plannerOf(observations, all) {
+      return listPlanner(core, observations, (await flows.list({ dropped: true, all })).flows)
+    },
     async refreshNames() {
       await docker.refresh()
       await containers.inspections.update(docker.containers ?? [])

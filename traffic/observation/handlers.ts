@@ -10,12 +10,14 @@ import { type CoverageDependencies, coverageReader } from './coverage.ts'
 import type { Observation } from './observation.ts'
 import { observationsMax } from './observations.ts'
 import { suggestProject } from './project.ts'
-import { suggestionOf } from './suggest.ts'
+import { type ListPlanner, suggestionOf } from './suggest.ts'
 
 /** The dependencies of the handlers. */
 export interface ObservationDependencies extends CoverageDependencies {
   /** Updates `names` from Docker. */
   readonly refreshNames: () => Promise<void>
+  /** Returns the planner of the lists in some observations. */
+  readonly plannerOf: (observations: readonly Observation[], isAll: boolean) => Promise<ListPlanner>
 }
 
 /** Creates the handlers. */
@@ -23,11 +25,12 @@ export function observationHandlers(
   dependencies: ObservationDependencies,
   cover = coverageReader(dependencies),
 ): ObservationSource {
-  const { observer, refreshNames } = dependencies
+  const { observer, refreshNames, plannerOf } = dependencies
   const { observations } = observer
   const suggest = async (network: string, isAll = false) => {
     const { observations: found, missing, around } = await cover(network, 'network', isAll)
-    if (found[0] !== undefined) return suggestionOf(found[0], around(network))
+    if (found[0] !== undefined)
+      return suggestionOf(found[0], around(network), await plannerOf(found, isAll))
     await refreshNames()
     const absent = missing.map(({ message }) => message).join(' ')
     throw new ApiError(
@@ -49,7 +52,7 @@ export function observationHandlers(
       const where = isAll ? 'any host' : 'this host'
       if (found.length === 0)
         throw new ApiError('NOT_FOUND', `project ${project} has not been observed on ${where}`)
-      return suggestProject(project, found, around)
+      return suggestProject(project, found, around, await plannerOf(found, isAll))
     },
     async reset(network, project) {
       // This rejects a network without an observation.
@@ -86,8 +89,8 @@ function describeMissing(dependencies: ObservationDependencies, name: string): s
       [...new Set(hosts.map(hostNamer(reader)))].join(', ')
     )
   return (
-    `no container on ${name} has run in observe mode; set the label ${policyOptionNames.observe}=true ` +
-    `and "dns: ${dnsProxyAddress}" on each service, and recreate them`
+    `no container on ${name} has run in observe mode; run midonet observe in the folder of its project, or ` +
+    `give each container the label ${policyOptionNames.observe}=true and the DNS server ${dnsProxyAddress}`
   )
 }
 

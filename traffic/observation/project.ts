@@ -9,14 +9,20 @@ import { groupBy } from '../../topology/group-by.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 import { compare } from '../entries.ts'
 import type { Observation, ServiceRecord } from './observation.ts'
-import type { ServiceSettings } from './settings.ts'
+import { fileOf, mayBeJob, type ServiceSettings } from './settings.ts'
 import {
   type Circumstances,
   hasGaps,
+  type ListPlanner,
   latestSettings,
   suggestionOf,
   suggestService,
 } from './suggest.ts'
+
+const jobNote = {
+  code: 'compose-job',
+  message: 'If your file has it under "jobs:", move this block there.',
+}
 
 /** The record of a service on one network. */
 interface Part {
@@ -29,33 +35,46 @@ export function suggestProject(
   project: string,
   observations: readonly Observation[],
   around: (network: string) => Circumstances,
+  plan: ListPlanner,
 ): ProjectSuggestion {
   const networks = observations.map((observation) =>
-    suggestionOf(observation, around(observation.network), project),
+    suggestionOf(observation, around(observation.network), plan, project),
   )
   const parts = observations.flatMap((observation) =>
     observation.servicesOf(project).map((record) => ({ observation, record })),
   )
   const services = [...groupBy(parts, ({ record }) => record.name)]
-    .map(([name, own]) => labelService(name, own))
+    .map(([name, own]) => labelService(name, own, plan))
     .sort((a, b) => compare(a.name, b.name))
   const isComplete = networks.every((network) => network.isComplete) && !services.some(hasGaps)
-  return { project, isComplete, networks, services }
+  const settings = latestSettings(parts.map(({ record }) => record))
+  const file = settings && fileOf(settings)
+  const source = { ...(file && { file }), ...(settings?.isOfSwarm && { isStack: true as const }) }
+  return { project, isComplete, ...source, networks, services }
 }
 
-function labelService(name: string, parts: readonly Part[]): LabelledService {
+function labelService(name: string, parts: readonly Part[], plan: ListPlanner): LabelledService {
   const records = parts.map(({ record }) => record)
   const proxy = [dnsProxyAddress, dnsProxyAddress6].find((address) =>
     parts.some(({ observation }) => observation.dns === address),
   )
-  const { driverOpts, notes, ...service } = suggestService(name, records, proxy)
+  const { driverOpts, notes, ...service } = suggestService(
+    name,
+    records,
+    plan(name, records),
+    proxy,
+  )
   const settings = latestSettings(records)
   const observed = parts.map(({ observation }) => observation.network)
   return {
     ...service,
     // The label also takes precedence over the option of a network, which may be external.
     labels: { ...driverOpts, [policyOptionNames.observe]: 'false' },
-    notes: [...(settings ? findObstacles(settings, observed) : []), ...notes],
+    notes: [
+      ...(settings ? findObstacles(settings, observed) : []),
+      ...notes,
+      ...(settings && mayBeJob(settings) ? [jobNote] : []),
+    ],
   }
 }
 

@@ -18,6 +18,13 @@ export const settingsSchema = z.object({
   dnsServers: z.array(z.string()),
   /** The version of Compose, if that has created the container. Some builds leave it empty. */
   compose: z.string().optional(),
+  /** The files that Compose has loaded. This and the next three fields are absent from the records of 0.3.0. */
+  files: z.array(z.string()).optional(),
+  isOneOff: z.boolean().optional(),
+  isOfSwarm: z.boolean().optional(),
+  published: z
+    .array(z.object({ port: z.number(), protocol: z.string(), hostAddress: z.string() }))
+    .optional(),
   hasGroupsLabel: z.boolean(),
   /** `options` has the keys of the endpoint's options that would defeat the suggested labels. */
   networks: z.array(
@@ -28,6 +35,9 @@ export const settingsSchema = z.object({
 /** The settings of a service. */
 export type ServiceSettings = z.infer<typeof settingsSchema>
 
+/** An image can set the labels that name the files. An endpoint has at most as many ports. */
+const limits = { files: 16, path: 1_024, ports: 4_096 } as const
+
 const { ingress, egress, observe } = policyOptionNames
 const { securityGroups } = containerOptionNames
 
@@ -36,7 +46,7 @@ export function settingsOf(
   container: Container,
   isMidonet: (network: string) => boolean,
 ): ServiceSettings | undefined {
-  const { config, compose, labels, createdMs, service, swarmService } = container
+  const { config, compose, labels, createdMs, service, source, swarmService } = container
   if (config === undefined) return undefined
   // The lists need no change for a network that is open on purpose, or for the one that the agent closes in Swarm.
   const settled = [
@@ -52,6 +62,14 @@ export function settingsOf(
     createdMs: createdMs || 0,
     dnsServers: [...new Set(config.dnsServers)].filter((server) => !proxies.includes(server)),
     compose: compose?.version,
+    ...(source && {
+      files: source.files.slice(0, limits.files).map((file) => file.slice(0, limits.path)),
+    }),
+    ...(compose?.isOneOff && { isOneOff: true }),
+    ...(swarmService !== undefined && { isOfSwarm: true }),
+    published: config.bindings
+      .slice(0, limits.ports)
+      .map(({ port, protocol, hostAddress }) => ({ port, protocol, hostAddress })),
     hasGroupsLabel: securityGroups in labels,
     networks: networks.map(({ name, options = {} }) => ({
       name,
@@ -67,6 +85,25 @@ export function settingsOf(
 /** Returns whether a service's tool knows the YAML tag `!override`, which came with Compose 2.24.4. */
 export function canOverride({ compose }: ServiceSettings): boolean {
   if (compose === undefined) return false
+  return isAtLeast(compose, '2.24.4') ?? true
+}
+
+/** Returns whether a container may be of one of the `jobs` that came with Compose 5.6, whose labels do not show that. */
+export function mayBeJob({ compose = '', isOneOff }: ServiceSettings): boolean {
+  return isOneOff === true && isAtLeast(compose, '5.6.0') === true
+}
+
+function isAtLeast(compose: string, first: string): boolean | undefined {
   const version = /\d+\.\d+\.\d+/.exec(compose)?.[0]
-  return version === undefined || version.localeCompare('2.24.4', 'en', { numeric: true }) >= 0
+  return version === undefined
+    ? undefined
+    : version.localeCompare(first, 'en', { numeric: true }) >= 0
+}
+
+/**
+ * Returns a file that Compose loads by itself: the override, or else the main file. Compose loads only one of four
+ * names of an override, so a new one could disable another, or be ignored.
+ */
+export function fileOf({ files = [] }: ServiceSettings): string | undefined {
+  return files.find((file) => /(^|\/)(docker-)?compose\.override\.ya?ml$/.test(file)) ?? files[0]
 }

@@ -3,15 +3,13 @@ import type { PolicyNote, SuggestedService, Suggestion } from '../../api/policy.
 import { policyOptionNames } from '../../names/option-names.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { formatList } from '../../topology/policy/list.ts'
-import { compare, listFor } from '../entries.ts'
+import { compare } from '../entries.ts'
 import {
-  egressOf,
   type Loss,
   type Observation,
   limits as recordLimits,
   type ServiceRecord,
 } from './observation.ts'
-import { remarksOn } from './remarks.ts'
 import { canOverride, type ServiceSettings } from './settings.ts'
 
 /** The circumstances of a suggestion that the observation does not have. */
@@ -35,20 +33,43 @@ const lossTexts: Readonly<Record<Loss, string>> = {
   'network-full': `The record is limited to ${recordLimits.services} services and ${recordLimits.perNetwork} entries.`,
 }
 
+/** Returns the lists that allow the records of a service on one network, or on all of its networks. */
+export type ListPlanner = (
+  name: string,
+  records: readonly ServiceRecord[],
+  network?: string,
+) => Pick<SuggestedService, 'ingress' | 'egress' | 'notes'>
+
 /** Returns the suggestion for an observation, or for a project's part of it. */
 export function suggestionOf(
   observation: Observation,
   around: Circumstances,
+  plan: ListPlanner,
   project?: string,
 ): Suggestion {
-  const { network, networkKey, dns, firstMs, lastMs, observedMs } = observation
+  const { network, dns } = observation
   const records =
     project === undefined ? [...observation.services.values()] : observation.servicesOf(project)
   const services = [...groupBy(records, ({ name }) => name)]
-    .map(([name, same]) => suggestService(name, same, dns))
+    .map(([name, same]) => suggestService(name, same, plan(name, same, network), dns))
     .sort((a, b) => compare(a.name, b.name))
   const projects = [...new Set(records.flatMap((record) => record.project || []))].sort()
   const shared = `Compose accepts only the services of one project. Run the command for each of: ${projects.join(' ')}`
+  const header = describeObservation(observation, around)
+  return {
+    ...header,
+    isComplete: header.isComplete && !services.some(hasGaps),
+    notes: [...header.notes, ...noteIf(projects.length > 1, 'shared-network', shared)],
+    services,
+  }
+}
+
+/** Returns the extent of an observation, and its losses. */
+export function describeObservation(
+  observation: Observation,
+  around: Circumstances,
+): Omit<Suggestion, 'services'> {
+  const { network, networkKey, dns, firstMs, lastMs, observedMs } = observation
   const { hosts, missing = [], elsewhere = [] } = around
   const losses = [
     ...missing,
@@ -69,45 +90,36 @@ export function suggestionOf(
     first: new Date(firstMs).toISOString(),
     last: new Date(lastMs).toISOString(),
     observedSeconds: Math.round(observedMs / 1000),
-    isComplete: losses.length === 0 && !services.some(hasGaps),
+    isComplete: losses.length === 0,
     ...(dns !== undefined && { dns }),
     notes: [
       ...losses,
       ...noteIf(around.hasOtherHosts, 'one-host', scope),
       ...noteIf(elsewhere.length > 0, 'runs-elsewhere', others),
-      ...noteIf(projects.length > 1, 'shared-network', shared),
     ],
-    services,
   }
 }
 
-/** Returns the lists that allow all records of a service. `proxy` is the DNS server that they require, if any. */
+/** Completes the lists of a service. `proxy` is the DNS server that they require, if any. */
 export function suggestService(
   name: string,
   records: readonly ServiceRecord[],
+  { ingress, egress, notes: remarks }: ReturnType<ListPlanner>,
   proxy: string | undefined,
 ): SuggestedService {
-  const all = (set: 'ingress' | 'lookups') => records.flatMap((record) => [...record[set]])
-  const ingress = listFor('ingress', { entries: all('ingress') })
-  const egress = listFor('egress', { entries: records.flatMap(egressOf), lookups: all('lookups') })
   const settings = latestSettings(records)
   const dns = proxy === undefined ? [] : [proxy, ...(settings?.dnsServers ?? [])]
   // Compose appends the servers of an override to those of the service.
   const overridesDns = dns.length > 1 && settings !== undefined && canOverride(settings)
   const order = `Write "dns: [${dns.join(', ')}]" in the service's own file, unless it has that order already.`
-  const notes = [
-    ...remarksOn(records),
-    ...ingress.notes,
-    ...egress.notes,
-    ...noteIf(dns.length > 1 && !overridesDns, 'dns-order', order),
-  ]
+  const notes = [...remarks, ...noteIf(dns.length > 1 && !overridesDns, 'dns-order', order)]
   return {
     name,
-    ingress: ingress.entries,
-    egress: egress.entries,
+    ingress,
+    egress,
     driverOpts: {
-      [policyOptionNames.ingress]: formatList(ingress.entries),
-      [policyOptionNames.egress]: formatList(egress.entries),
+      [policyOptionNames.ingress]: formatList(ingress),
+      [policyOptionNames.egress]: formatList(egress),
     },
     dns,
     overridesDns,

@@ -12,7 +12,7 @@ import {
 import { isReference, parseWords } from '../../topology/policy/list.ts'
 import { isListable } from '../entries.ts'
 import { spellingsOf } from '../neighbor-spelling.ts'
-import type { Offer } from './denials.ts'
+import type { Lack } from './denials.ts'
 import { canonicalList, type Draft, type DraftService } from './draft.ts'
 import { isNamed, type Need, neighborOf, type Other } from './need.ts'
 import { keyOf, type Service } from './services.ts'
@@ -24,13 +24,15 @@ export type NeedFinder = (owner: Service, direction: Direction, text: string) =>
  * Returns the finder of needs. A recorded denial has the address, which shows whether a wildcard or `internet` really
  * covers a name.
  */
-export function needFinder(offers: readonly Offer[]): NeedFinder {
+export function needFinder(lacks: readonly Lack[]): NeedFinder {
   const keyFor = (owner: Service, direction: Direction, text: string) =>
     `${keyOf(owner)} ${direction} ${text}`
   const recorded = new Map(
-    offers.flatMap(({ need }) =>
-      need.isLookup ? [] : [[keyFor(need.owner, need.direction, formatEntry(need.entry)), need]],
-    ),
+    lacks
+      .flatMap(({ needs }) => needs)
+      .flatMap((need) =>
+        need.isLookup ? [] : [[keyFor(need.owner, need.direction, formatEntry(need.entry)), need]],
+      ),
   )
   return (owner, direction, text) => {
     const { address, other } = recorded.get(keyFor(owner, direction, text)) ?? {}
@@ -51,6 +53,13 @@ export function addAllowance(
   const list = own.lists[direction]
   if (list === undefined)
     own.note('no-list', `It has no ${direction} list, so it needs no entry there.`)
+  const key = policyOptionNames[direction]
+  for (const { name, options = {} } of own.service.container?.networks ?? [])
+    if (key in options)
+      own.note(
+        'endpoint-option',
+        `Its driver_opts on ${name} override the label ${key}. Add the entry there.`,
+      )
   if (isReference(word)) {
     const isNew = list !== undefined && !canonicalList(list.words, direction).includes(word)
     if (isNew) reject(own, direction, list.push(word, 'requested'))

@@ -3,7 +3,7 @@ import type { Flow, FlowContainer } from '../../api/inspect-view.ts'
 import type { Denial } from '../../api/plan.ts'
 import { namedVipsOn } from '../../driver/model/swarm/service-ids.ts'
 import { findOtherServer } from '../../policy/decision.ts'
-import { hostCidr, isWithin } from '../../topology/cidr.ts'
+import { addressOf, hostCidr, isWithin } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Network } from '../../topology/model.ts'
 import {
@@ -12,13 +12,22 @@ import {
   type PolicyEntry,
   parseEntry,
 } from '../../topology/policy/entry.ts'
-import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
+import { dnsProxyAddress, dnsProxyAddress6, dockerResolver } from '../../topology/policy/list.ts'
 import { isPublic } from '../../topology/policy/ranges.ts'
 import { vipsAt } from '../../trace/packet.ts'
 import { compare, entriesOf, isListable, isListableName } from '../entries.ts'
 import type { Neighbor } from '../neighbor-spelling.ts'
 import { limits as observationLimits } from '../observation/observation.ts'
-import { allows, locate, type Need, neighborOf, type Other, parseAll } from './need.ts'
+import {
+  allows,
+  findWidening,
+  locate,
+  lookupNeed,
+  type Need,
+  neighborOf,
+  type Other,
+  parseAll,
+} from './need.ts'
 import { type Attachment, keyOf, type Service, type ServiceSources, Services } from './services.ts'
 
 /** A line of the history. */
@@ -35,9 +44,17 @@ export interface Lack {
   readonly other: Other | undefined
   /** The entries to offer. An address can have several names. */
   readonly needs: readonly Need[]
-  /** The reason for which no entry is offered. */
-  readonly obstacle?: 'other-dns-server' | undefined
+  readonly obstacle?: Obstacle | undefined
 }
+
+/** A reason for which no entry is offered. */
+export type Obstacle = 'other-dns-server' | 'internal-address' | 'unlisted-name'
+
+/** The note for the one obstacle that the user can remove. */
+export const otherServerNote = {
+  code: 'other-dns-server',
+  message: `It uses another DNS server, whose answers allow nothing. Point it at ${dockerResolver}.`,
+} as const
 
 const protocols = ['tcp', 'udp', 'sctp', 'icmp'] as const
 const proxyAddresses: readonly string[] = [dnsProxyAddress, dnsProxyAddress6]
@@ -90,17 +107,28 @@ function findLack(
   const entries = parseAll(list ?? [], direction)
   if (list?.includes('any') || needs.some((need) => allows(services, entries, need)))
     return 'allowed'
-  if (line.protocol === 'dns')
-    return { ...lack, needs: isListableName(line.dnsNames?.[0] ?? '') ? needs : [] }
-  const isBare = needs.some(({ entry }) => entry.peer.kind === 'cidr')
-  if (!isBare) return { ...lack, needs }
-  const address = direction === 'egress' ? line.dst : line.src
-  if (mayBeOfContainer(services, address) || proxyAddresses.includes(address)) return lack
+  const obstacle = needs.map((need) => findObstacle(services, entries, need)).find(Boolean)
+  return obstacle === undefined ? { ...lack, needs } : { ...lack, obstacle }
+}
+
+/** Returns the reason for which an entry must not be offered for a list, if there is one. */
+export function findObstacle(
+  services: Services,
+  listed: readonly PolicyEntry[],
+  { owner, direction, entry, isLookup }: Need,
+): Obstacle | undefined {
+  const { peer, protocol = '', ports } = entry
+  if (peer.kind === 'dns')
+    return isLookup && !isListableName(peer.name) ? 'unlisted-name' : undefined
+  if (peer.kind !== 'cidr') return undefined
+  const address = addressOf(peer.cidr)
+  if (mayBeOfContainer(services, address) || proxyAddresses.includes(address))
+    return 'internal-address'
   const isOfOtherServer =
     direction === 'egress' &&
     locate(services, owner, address) === 'remote' &&
-    findOtherServer(entries, line.protocol, line.port) !== undefined
-  return isOfOtherServer ? { ...lack, obstacle: 'other-dns-server' } : { ...lack, needs }
+    findOtherServer(listed, protocol, ports?.first ?? 0) !== undefined
+  return isOfOtherServer ? 'other-dns-server' : undefined
 }
 
 function endOf(
@@ -137,11 +165,8 @@ function mayBeOfContainer({ sources: { store } }: Services, address: string): bo
   return store.list('network').some((network) => hasAddress(network, address))
 }
 
-function lookupNeeds({ line, owner, direction }: Lack): readonly Need[] {
-  return (line.dnsNames ?? []).slice(0, 1).map((name) => {
-    const entry = { peer: { kind: 'dns', name }, protocol: 'icmp', ports: undefined } as const
-    return { owner, direction, entry, isLookup: true }
-  })
+function lookupNeeds({ line, owner }: Lack): readonly Need[] {
+  return (line.dnsNames ?? []).slice(0, 1).map((name) => lookupNeed(owner, name))
 }
 
 function connectionNeeds(services: Services, lack: Lack): readonly Need[] {
@@ -195,7 +220,7 @@ export interface Offer {
 }
 
 /** Combines the lacks by entry, in the order of the services. */
-export function offersOf(lacks: readonly Lack[]): readonly Offer[] {
+export function offersOf(services: Services, lacks: readonly Lack[]): readonly Offer[] {
   const all = lacks.flatMap((lack) => lack.needs.map((need) => ({ lack, need })))
   const listOf = ({ owner, direction }: Need) => `${keyOf(owner)} ${direction}`
   const nameOf = (need: Need) =>
@@ -210,9 +235,22 @@ export function offersOf(lacks: readonly Lack[]): readonly Offer[] {
     .flatMap(([, same]) =>
       same.slice(0, 1).map(({ need }) => {
         const ofNeed = same.map(({ lack }) => lack)
-        return { need, lacks: ofNeed, denial: denialOf(need, ofNeed) }
+        return { need, lacks: ofNeed, denial: denialOf(services, need, ofNeed) }
       }),
     )
+}
+
+/** Lists the offers of one project. The allowance of a client also adds the entry of its server. */
+export function projectOffers(services: Services, lacks: readonly Lack[]): readonly Offer[] {
+  const mirrored = new Set(
+    lacks.flatMap(({ line, direction, needs }) =>
+      direction === 'egress' && needs.some(({ other }) => other) ? [line] : [],
+    ),
+  )
+  return offersOf(
+    services,
+    lacks.filter(({ line, direction }) => direction === 'egress' || !mirrored.has(line)),
+  )
 }
 
 /** A public server has too many clients to list, as in an observation. */
@@ -235,17 +273,27 @@ function withMergedClients<Item extends { readonly need: Need }>(items: readonly
   )
 }
 
-function denialOf({ owner, direction, entry, isLookup }: Need, lacks: readonly Lack[]): Denial {
-  const lines = lacks.map(({ line }) => line)
-  const isObserved = lines.every(({ verdict }) => verdict === 'observed')
-  const name = entry.peer.kind === 'dns' ? entry.peer.name : ''
+/** Returns the entry to offer for a need. */
+export function wordingOf(
+  services: Services,
+  need: Need,
+): Pick<Denial, 'entry' | 'lacksPort' | 'warning'> {
+  const { owner, direction, entry, isLookup } = need
   // No connection follows a denied lookup. The name of an SRV record has no server.
-  const lacksPort = isLookup === true && !isObserved && !name.startsWith('_')
+  if (isLookup === true && entry.peer.kind === 'dns' && !entry.peer.name.startsWith('_'))
+    return { entry: entry.peer.name, lacksPort: true }
+  const listed = parseAll(owner.lists?.policy[direction] ?? [], direction)
+  const warning = findWidening(services, listed, need)
+  return { entry: formatEntry(entry), ...(warning !== undefined && { warning }) }
+}
+
+function denialOf(services: Services, need: Need, lacks: readonly Lack[]): Denial {
+  const { owner, direction, isLookup } = need
+  const lines = lacks.map(({ line }) => line)
   return {
     service: owner.name,
     direction,
-    entry: lacksPort ? name : formatEntry(entry),
-    ...(lacksPort && { lacksPort }),
+    ...wordingOf(services, need),
     count: lines.reduce((sum, { packets }) => sum + packets, 0),
     unit: isLookup ? 'lookups' : 'packets',
     first: lines.map(({ first, last }) => first ?? last).reduce((a, b) => (a < b ? a : b)),

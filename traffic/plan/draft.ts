@@ -1,5 +1,5 @@
 /** The lists of a plan while it is made. They only gain entries. */
-import type { PlannedList, WrittenLists } from '../../api/plan.ts'
+import type { WrittenLists } from '../../api/plan.ts'
 import type { PolicyNote } from '../../api/policy.ts'
 import { escapeControls } from '../../text/escape.ts'
 import {
@@ -8,16 +8,9 @@ import {
   formatEntry,
   type PolicyEntry,
 } from '../../topology/policy/entry.ts'
-import {
-  findExcess,
-  formatList,
-  isReference,
-  limits,
-  parseWords,
-} from '../../topology/policy/list.ts'
-import { checkedPortsOf, currentMeaning } from '../../topology/policy/name-check.ts'
+import { findExcess, formatList, limits, parseWords } from '../../topology/policy/list.ts'
 import { expandList } from '../../topology/policy/stored.ts'
-import { allows, type Need, parseAll } from './need.ts'
+import { allows, findWidening, type Need, parseAll } from './need.ts'
 import { keyOf, type Service, type Services } from './services.ts'
 
 /** Returns the canonical words of a list, which may be empty. @throws EntryError */
@@ -58,10 +51,7 @@ export class DraftList {
 
   /** Adds a canonical word. Returns the limit that the list would exceed instead. @throws EntryError */
   push(word: string, reason: string): string | undefined {
-    const gained = isReference(word)
-      ? expandList(this.#services.sources.store, [word], this.#direction)
-      : [word]
-    const expanded = [...new Set([...this.#expanded, ...gained])]
+    const expanded = [...new Set([...this.#expanded, ...this.expand(word)])]
     const excess =
       formatList([...this.words, word]).length > limits.characters
         ? `a label can have at most ${limits.characters} characters; move entries to a stored list with midonet policy set`
@@ -72,21 +62,23 @@ export class DraftList {
     return undefined
   }
 
-  planned(unused: readonly string[]): PlannedList {
-    return { entries: this.words, added: this.added, unused }
+  /** Returns the entries for which a word of the list stands. */
+  expand(word: string): readonly string[] {
+    const { store } = this.#services.sources
+    return expandList(store, parseWords([word], this.#direction), this.#direction)
   }
 }
 
 /** The lists and the notes of one service. */
 export class DraftService {
   readonly service: Service
+  readonly services: Services
   readonly lists: Partial<Record<Direction, DraftList>> = {}
-  readonly #services: Services
   readonly #notes = new Map<string, PolicyNote>()
 
   constructor(services: Services, service: Service) {
     this.service = service
-    this.#services = services
+    this.services = services
   }
 
   get notes(): readonly PolicyNote[] {
@@ -99,7 +91,7 @@ export class DraftService {
       const list = written?.[direction]
       try {
         if (list !== undefined)
-          this.lists[direction] ??= new DraftList(this.#services, direction, list)
+          this.lists[direction] ??= new DraftList(this.services, direction, list)
       } catch (error) {
         if (!(error instanceof EntryError)) throw error
         throw new EntryError(`${this.describe(direction)}: ${error.message}`)
@@ -121,36 +113,11 @@ export class DraftService {
     const list = this.lists[need.direction]
     if (list === undefined || list.allows(need)) return undefined
     const text = formatEntry(need.entry)
-    const warning = findWidening(this.#services, list.entries, need)
+    const warning = findWidening(this.services, list.entries, need)
     const excess = list.push(text, reason)
     if (excess === undefined && warning !== undefined) this.note('ends-name-check', warning)
     return excess
   }
-}
-
-/** Returns a warning if an entry would end the check of the TLS server name that a listed entry makes. */
-export function findWidening(
-  services: Services,
-  entries: readonly PolicyEntry[],
-  need: Need,
-): string | undefined {
-  const { entry } = need
-  if (entry.peer.kind !== 'dns' || need.isLookup) return undefined
-  const narrow = entries.find((listed) => {
-    const checked = checkedPortsOf(listed, currentMeaning)
-    if (checked === undefined || (entry.protocol ?? 'tcp') !== 'tcp') return false
-    const first = Math.max(checked.first, entry.ports?.first ?? 1)
-    const last = Math.min(checked.last, entry.ports?.last ?? checked.last)
-    if (first > last) return false
-    const shared = {
-      ...need,
-      entry: { ...entry, protocol: 'tcp', ports: { first, last } },
-    } as const
-    const isAllowed = (mayPassCheck: boolean) =>
-      allows(services, [listed], { ...shared, mayPassCheck })
-    return isAllowed(true) && !isAllowed(false)
-  })
-  return narrow && `${formatEntry(entry)} ends the TLS server name check of ${formatEntry(narrow)}.`
 }
 
 /** The services of a plan, of any project. */

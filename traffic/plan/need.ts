@@ -4,6 +4,7 @@ import {
   type ContainerPeer,
   containerPeerOf,
   type Direction,
+  formatEntry,
   matchesName,
   type Peer,
   type PolicyEntry,
@@ -60,6 +61,12 @@ export function parseAll(list: readonly string[], direction: Direction): readonl
   return parsed[direction](list)
 }
 
+/** Returns the need for the lookup of a name. */
+export function lookupNeed(owner: Service, name: string): Need {
+  const entry = { peer: { kind: 'dns', name }, protocol: 'icmp', ports: undefined } as const
+  return { owner, direction: 'egress', entry, isLookup: true }
+}
+
 /** Returns whether some entries allow the traffic. */
 export function allows(services: Services, entries: readonly PolicyEntry[], need: Need): boolean {
   const { peer } = need.entry
@@ -82,14 +89,32 @@ export function hasService(wide: PolicyEntry, { protocol, ports }: PolicyEntry):
   return ports !== undefined && wide.ports.first <= ports.first && ports.last <= wide.ports.last
 }
 
+/** Returns the TCP ports of some traffic on which a listed entry checks the TLS server name. */
+function checkedPartOf(listed: PolicyEntry, { protocol = 'tcp', ports }: PolicyEntry) {
+  const checked = checkedPortsOf(listed, currentMeaning)
+  if (checked === undefined || protocol !== 'tcp') return undefined
+  const first = Math.max(checked.first, ports?.first ?? 1)
+  const last = Math.min(checked.last, ports?.last ?? checked.last)
+  return first <= last ? { first, last } : undefined
+}
+
 /** Returns whether the traffic passes an entry's check of the TLS server name, if it has one. */
 function passes(listed: PolicyEntry, { entry, mayPassCheck }: Need): boolean {
-  const checked = checkedPortsOf(listed, currentMeaning)
-  if (checked === undefined || mayPassCheck === true || (entry.protocol ?? 'tcp') !== 'tcp')
-    return true
-  const first = Math.max(checked.first, entry.ports?.first ?? 1)
-  const last = Math.min(checked.last, entry.ports?.last ?? checked.last)
-  return first > last || [first, last].every((port) => checksPort(entry, currentMeaning, port))
+  const part = mayPassCheck === true ? undefined : checkedPartOf(listed, entry)
+  return Object.values(part ?? {}).every((port) => checksPort(entry, currentMeaning, port))
+}
+
+/** Returns a warning if an entry would end the check of the TLS server name that a listed entry makes. */
+export function findWidening(
+  services: Services,
+  entries: readonly PolicyEntry[],
+  need: Need,
+): string | undefined {
+  const { entry } = need
+  if (entry.peer.kind !== 'dns' || need.isLookup) return undefined
+  const strict = { ...need, mayPassCheck: false }
+  const narrow = entries.find((one) => !passes(one, strict) && hasPeer(services, one, need))
+  return narrow && `${formatEntry(entry)} ends the TLS server name check of ${formatEntry(narrow)}.`
 }
 
 function hasPeer(services: Services, listed: PolicyEntry, need: Need): boolean {

@@ -4,18 +4,20 @@ import { isWithin } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import {
   type Direction,
+  directions,
   formatEntry,
   type PolicyEntry,
   parseEntry,
 } from '../../topology/policy/entry.ts'
 import { fullNote, listFor } from '../entries.ts'
-import { egressOf, type ServiceRecord } from '../observation/observation.ts'
+import { egressOf, type Observation, type ServiceRecord } from '../observation/observation.ts'
 import { remarksOn } from '../observation/remarks.ts'
+import { latestSettings } from '../observation/suggest.ts'
 import { mirrorOf, type NeedFinder } from './allow.ts'
 import type { Lack } from './denials.ts'
 import type { DraftService } from './draft.ts'
-import { hasService } from './need.ts'
-import { keyOf } from './services.ts'
+import { allows, hasService, lookupNeed, type Need } from './need.ts'
+import { keyOf, type Service, type Services } from './services.ts'
 
 /** The number of unrelated domains on one port for which a note offers `internet`. */
 const manyDomains = 10
@@ -31,6 +33,28 @@ export interface Observed {
   readonly needOf: NeedFinder
 }
 
+/** Returns the denials since the start of some observations. */
+export function lacksDuring(
+  observations: readonly Observation[],
+  lacks: readonly Lack[],
+): readonly Lack[] {
+  const startMs = Math.min(...observations.map(({ firstMs }) => firstMs))
+  return lacks.filter(({ line }) => Date.parse(line.last) >= startMs)
+}
+
+/** Returns the ports that a service publishes. An observation outlives the containers. */
+export function publishedOf(
+  services: Services,
+  service: Service,
+  records: readonly ServiceRecord[],
+): DeclaredService['published'] {
+  return (
+    service.container?.config?.bindings ??
+    latestSettings(records)?.published ??
+    services.endpointsOf(service).flatMap(({ publications }) => publications)
+  )
+}
+
 /** Gives a service both lists, with the entries that allow what it has done. */
 export function addObserved(own: DraftService, observed: Observed): void {
   const { records, needOf } = observed
@@ -39,10 +63,7 @@ export function addObserved(own: DraftService, observed: Observed): void {
   const servers = records.flatMap(egressOf)
   for (const { code, message } of remarksOn(records)) own.note(code, message)
   addPublished(own, observed.published, all('ingress'))
-  const isResolved = (name: string) => {
-    const entry = { peer: { kind: 'dns', name }, protocol: 'icmp', ports: undefined } as const
-    return own.lists.egress?.allows({ owner, direction: 'egress', entry, isLookup: true })
-  }
+  const isResolved = (name: string) => own.lists.egress?.allows(lookupNeed(owner, name))
   const add = (direction: Direction, used: readonly string[], lookups: readonly string[] = []) => {
     const isMissing = (text: string) =>
       !own.lists[direction]?.allows(needOf(owner, direction, text))
@@ -62,6 +83,49 @@ export function addObserved(own: DraftService, observed: Observed): void {
   )
   addDeniedClients(own, observed.lacks)
   noteManyDomains(own, servers)
+  for (const direction of directions)
+    if (own.lists[direction]?.kept.includes('any'))
+      own.note('open-list', `Its ${direction} list has the entry any, which allows everything.`)
+}
+
+/** Returns the words that a list had, and that neither the observation nor a published port needs. */
+export function findUnobserved(
+  own: DraftService,
+  direction: Direction,
+  { records, published, needOf }: Observed,
+): readonly string[] {
+  const { service: owner, services } = own
+  const list = own.lists[direction]
+  if (list === undefined || list.kept.length === 0 || records.length === 0) return []
+  const isEgress = direction === 'egress'
+  const needs = [
+    ...records
+      .flatMap((record) => (isEgress ? egressOf(record) : [...record.ingress]))
+      .map((text) => ({ ...needOf(owner, direction, text), mayPassCheck: true })),
+    ...records
+      .flatMap(({ lookups }) => (isEgress ? [...lookups] : []))
+      .map((name) => lookupNeed(owner, name)),
+  ]
+  const ports = isEgress ? [] : publishedEntries(published)
+  return list.kept.filter((word) => {
+    const entries = list.expand(word).map((text) => parseEntry(text, direction))
+    const isPublished = (port: PolicyEntry) =>
+      entries.some((entry) => isOutside(entry) && hasService(entry, port))
+    return !ports.some(isPublished) && !needs.some((need: Need) => allows(services, entries, need))
+  })
+}
+
+function isOutside({ peer }: PolicyEntry): boolean {
+  return peer.kind !== 'container'
+}
+
+function publishedEntries(published: DeclaredService['published']): readonly PolicyEntry[] {
+  return published.flatMap(({ port, protocol: typed, hostAddress }): PolicyEntry | [] => {
+    const protocol = protocols.find((known) => known === typed.toLowerCase())
+    const isLocal = /^\[?::1\]?$/.test(hostAddress) || isWithin(hostAddress, '127.0.0.0/8')
+    const peer = { kind: isLocal ? 'host' : 'any' } as const
+    return protocol === undefined ? [] : { peer, protocol, ports: { first: port, last: port } }
+  })
 }
 
 /** A published port stays open, unless the user's list already decides about its clients. */
@@ -70,16 +134,11 @@ function addPublished(
   published: DeclaredService['published'],
   clients: readonly string[],
 ): void {
-  const listed = (own.lists.ingress?.entries ?? []).filter(({ peer }) => peer.kind !== 'container')
+  const listed = (own.lists.ingress?.entries ?? []).filter(isOutside)
   const used = clients.map((text) => parseEntry(text, 'ingress'))
-  const ports = published
-    .flatMap(({ port, protocol: typed, hostAddress }): PolicyEntry | [] => {
-      const protocol = protocols.find((known) => known === typed.toLowerCase())
-      const isLocal = hostAddress === '::1' || isWithin(hostAddress, '127.0.0.0/8')
-      const peer = { kind: isLocal ? 'host' : 'any' } as const
-      return protocol === undefined ? [] : { peer, protocol, ports: { first: port, last: port } }
-    })
-    .filter((entry) => !listed.some((one) => hasService(one, entry)))
+  const ports = publishedEntries(published).filter(
+    (entry) => !listed.some((one) => hasService(one, entry)),
+  )
   const idle: string[] = []
   for (const entry of asRanges(ports)) {
     const need = { owner: own.service, direction: 'ingress', entry } as const

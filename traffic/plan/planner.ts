@@ -1,43 +1,60 @@
 /**
  * The one planner of lists. The commands and the console only render its results.
  *
- *   services.ts: the services and their lists ─┐
- *   denials.ts: what those lists still lack ───┼─ draft.ts ─ plan
- *   observed.ts, allow.ts: the additions ──────┘
+ *   services.ts: the services and their lists ─┐                ┌─ planner.ts: observe, enforce, allow
+ *   denials.ts: what those lists still lack ───┼─ draft.ts ─────┼─ suggested.ts: policy suggest
+ *   observed.ts, allow.ts: the additions ──────┤                ├─ overview.ts: the console
+ *   usage.ts: the unused entries ──────────────┘                └─ job-offer.ts, status.ts: run and status
  */
 import { ApiError } from '../../api/error.ts'
 import {
   allowCommand,
   type DeclaredService,
-  type Denial,
   type Plan,
+  type PlannedList,
   type PlannedService,
   type PlanRequest,
+  type WrittenLists,
 } from '../../api/plan.ts'
 import type { PolicyNote } from '../../api/policy.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { closest } from '../../text/typing.ts'
-import { directions, EntryError } from '../../topology/policy/entry.ts'
-import { dockerResolver } from '../../topology/policy/list.ts'
+import { groupBy } from '../../topology/group-by.ts'
+import { type Direction, directions, EntryError } from '../../topology/policy/entry.ts'
 import { compare } from '../entries.ts'
 import type { Coverage } from '../observation/coverage.ts'
+import type { ServiceRecord } from '../observation/observation.ts'
 import { findObstacles } from '../observation/project.ts'
-import { hasGaps, latestSettings, suggestionOf } from '../observation/suggest.ts'
+import { describeObservation, hasGaps, latestSettings } from '../observation/suggest.ts'
 import { addAllowance, needFinder } from './allow.ts'
-import { findLacks, type Lack, type Line, type Offer, offersOf } from './denials.ts'
-import { canonicalList, Draft, type DraftService, findWidening } from './draft.ts'
-import { parseAll } from './need.ts'
-import { addObserved } from './observed.ts'
+import {
+  findLacks,
+  type Lack,
+  type Line,
+  offersOf,
+  otherServerNote,
+  projectOffers,
+} from './denials.ts'
+import { Draft, type DraftService } from './draft.ts'
+import { addObserved, findUnobserved, lacksDuring, type Observed, publishedOf } from './observed.ts'
 import { type Service, type ServiceSources, Services } from './services.ts'
+import type { Use } from './usage.ts'
 
 /** What the hosts have recorded about a project. */
 export interface Records {
   readonly lines: readonly Line[]
   readonly coverage: Coverage
+  readonly useOf: (services: Services, service: Service) => Use
 }
+
+/** The drafts of a project's services by name. */
+type Drafts = ReadonlyMap<string, DraftService>
 
 /** The notes that explain an entry instead of asking for a decision. Only a suggestion has room for them. */
 const explanations = ['client-address', 'many-clients', 'lookup-only', 'wildcard', 'one-host']
+
+/** The number of services that an error lists. */
+const listedMax = 10
 
 /** Makes the plan of a project. @throws ApiError */
 export function makePlan(sources: ServiceSources, request: PlanRequest, records: Records): Plan {
@@ -50,119 +67,107 @@ export function makePlan(sources: ServiceSources, request: PlanRequest, records:
 }
 
 function planOf(sources: ServiceSources, request: PlanRequest, records: Records): Plan {
-  const { project, observed = false, allow = [] } = request
-  const { observations, around } = records.coverage
-  const services = new Services(sources, project, request.services?.map(canonical))
-  const lacks = findLacks(services, records.lines)
-  const needOf = needFinder(offersOf(lacks))
-  const recordsOf = (name: string) =>
-    observations.flatMap((one) => one.servicesOf(project).filter((record) => record.name === name))
-  const draft = new Draft(services)
-  const declared = request.services ?? runningServices(services, project, records.coverage)
-  const own = new Map(
-    declared.map((one) => [one.name, draft.of(services.get(project, one.name), one)]),
+  const { project, observed: isObserved = false, allow = [] } = request
+  const { missing, around } = records.coverage
+  const observations = records.coverage.observations.filter(
+    (one) => one.servicesOf(project).length > 0,
   )
-  const start = new Date(
-    Math.min(Date.now(), ...observations.map(({ firstMs }) => firstMs)),
-  ).toISOString()
-  const recent = lacks.filter(({ line }) => line.last >= start)
-  for (const { name, published } of observed ? declared : []) {
-    const service = requireService(own, project, name)
-    const ofService = recordsOf(name)
-    addObserved(service, { records: ofService, published, lacks: recent, needOf })
-    const settings = latestSettings(ofService)
-    const networks = observations
-      .filter((one) => one.servicesOf(project).some((record) => record.name === name))
-      .map(({ network }) => network)
+  const seen = groupBy(
+    observations.flatMap((one) => one.servicesOf(project)),
+    ({ name }) => name,
+  )
+  const services = new Services(sources, project, request.services)
+  const lacks = findLacks(services, records.lines)
+  const known = { needOf: needFinder(lacks), lacks: lacksDuring(observations, lacks) }
+  const draft = new Draft(services)
+  const own = new Map<string, DraftService>()
+  const observed = new Map<DraftService, Observed>()
+  for (const declared of request.services ?? describeServices(services, project, seen)) {
+    const { name, published } = declared
+    const service = services.get(project, name)
+    const one = draft.of(service, isObserved ? declared : withDefaults(service, declared))
+    own.set(name, one)
+    if (isObserved) observed.set(one, { ...known, published, records: seen.get(name) ?? [] })
+  }
+  for (const [one, facts] of observed) {
+    addObserved(one, facts)
+    const settings = latestSettings(facts.records)
+    const networks = observations.flatMap(({ network, services: all }) =>
+      [...all.values()].some((record) => facts.records.includes(record)) ? network : [],
+    )
     for (const { code, message } of settings ? findObstacles(settings, networks) : [])
-      service.note(code, message)
+      one.note(code, message)
   }
   for (const allowance of allow)
-    addAllowance(draft, requireService(own, project, allowance.service), allowance, needOf)
+    addAllowance(draft, requireService(own, project, allowance.service), allowance, known.needOf)
   const refused = lacks.filter(({ line }) => line.verdict === 'refused')
-  if (!observed && allow.length === 0) noteObstacles(own, project, refused)
-  const suggestions = observed
-    ? observations
-        .filter((one) => one.servicesOf(project).length > 0)
-        .map((one) => suggestionOf(one, around(one.network), project))
-    : []
-  const planned = draft
-    .list()
-    .filter((one) => isOwn(own, one) || directions.some((side) => one.lists[side]?.added.length))
-    .map((one) => plannedOf(one, isOwn(own, one) && recordsOf(one.service.name).length > 0))
-  const notes = [...records.coverage.missing, ...suggestions.flatMap((one) => one.notes)]
+  if (!isObserved && allow.length === 0) noteObstacles(services, own, project, refused)
+  const headers = (isObserved ? observations : []).map((one) =>
+    describeObservation(one, around(one.network)),
+  )
+  const isComplete =
+    missing.length === 0 && headers.every((one) => one.isComplete) && !draft.list().some(hasGaps)
+  const notes = [...missing, ...headers.flatMap((one) => one.notes)]
+  const planned = draft.list().flatMap((one): PlannedService | [] => {
+    const { project: owner, name } = one.service
+    const isOwn = own.get(name) === one
+    if (!isOwn && directions.every((side) => !one.lists[side]?.added.length)) return []
+    const use = isOwn && isComplete ? records.useOf(services, one.service) : undefined
+    const lists = directions.flatMap((side) => listOf(one, side, use, observed.get(one)))
+    const hasRun = isOwn && seen.has(name)
+    return {
+      project: owner,
+      name,
+      hasRun,
+      ...Object.fromEntries(lists),
+      notes: decisive(one.notes),
+    }
+  })
+  const isListed = ({ owner }: Lack) => owner.project === project && own.has(owner.name)
   return {
     project,
-    isComplete:
-      records.coverage.missing.length === 0 &&
-      suggestions.every(({ isComplete }) => isComplete) &&
-      !planned.some(hasGaps),
+    isComplete,
     notes: decisive([...new Map(notes.map((note) => [note.message, note])).values()]),
     services: planned,
-    denials: denialsOf(
-      services,
-      refused.filter(({ owner }) => owner.project === project && own.has(owner.name)),
-    ),
+    denials: projectOffers(services, refused.filter(isListed)).map(({ denial }) => denial),
   }
-}
-
-function isOwn(own: ReadonlyMap<string, DraftService>, draft: DraftService): boolean {
-  return own.get(draft.service.name) === draft
 }
 
 function decisive(notes: readonly PolicyNote[]): readonly PolicyNote[] {
   return notes.filter(({ code }) => !explanations.includes(code))
 }
 
-/** @throws EntryError */
-function canonical(service: DeclaredService): DeclaredService {
-  const lists = directions.flatMap((direction) => {
-    const list = service[direction]
-    try {
-      return list === undefined ? [] : [[direction, canonicalList(list, direction)]]
-    } catch (error) {
-      if (!(error instanceof EntryError)) throw error
-      const name = escapeControls(service.name)
-      throw new EntryError(`the ${direction} list of ${name}: ${error.message}`)
-    }
-  })
-  return { ...service, ...Object.fromEntries(lists) }
-}
-
 /** Describes the services of a project by their containers and their observation. */
-function runningServices(
+function describeServices(
   services: Services,
   project: string,
-  { observations }: Coverage,
+  seen: ReadonlyMap<string, readonly ServiceRecord[]>,
 ): readonly DeclaredService[] {
-  const records = observations.flatMap((one) => one.servicesOf(project))
-  const names = new Set([...services.list(project), ...records].map(({ name }) => name))
+  const names = new Set([...services.list(project).map(({ name }) => name), ...seen.keys()])
   return [...names].sort(compare).map((name) => {
     const service = services.get(project, name)
-    return { name, ...service.lists?.written, published: publishedOf(services, service) }
+    const published = publishedOf(services, service, seen.get(name) ?? [])
+    return { name, ...service.lists?.own, published }
   })
 }
 
-function publishedOf(services: Services, service: Service): DeclaredService['published'] {
-  const ofEndpoints = services.endpointsOf(service).flatMap(({ publications }) => publications)
-  return service.container?.config?.bindings ?? ofEndpoints
+/** A label replaces the default list of the host or the network, so it must repeat its entries. */
+function withDefaults({ lists }: Service, declared: WrittenLists): WrittenLists {
+  const defaults = directions.flatMap((direction) => {
+    const list = lists?.written[direction]
+    return list && lists.own[direction] === undefined ? [[direction, list]] : []
+  })
+  return { ...Object.fromEntries(defaults), ...declared }
 }
 
 /** @throws ApiError code `NOT_FOUND` */
-function requireService(
-  own: ReadonlyMap<string, DraftService>,
-  project: string,
-  name: string,
-): DraftService {
+function requireService(own: Drafts, project: string, name: string): DraftService {
   const found = own.get(name)
   if (found !== undefined) return found
   const names = [...own.keys()]
   const similar = closest(name, names)
-  const hint = similar
-    ? `; did you mean ${similar}?`
-    : names.length > 0
-      ? `; it has ${names.slice(0, 10).join(', ')}`
-      : ''
+  const choices = names.length === 0 ? '' : `; it has ${names.slice(0, listedMax).join(', ')}`
+  const hint = similar ? `; did you mean ${similar}?` : choices
   throw new ApiError(
     'NOT_FOUND',
     `project ${project} has no service ${escapeControls(name)}${hint}`,
@@ -171,55 +176,47 @@ function requireService(
 
 /** Explains the denials of a project's services that no entry of that project would end. */
 function noteObstacles(
-  own: ReadonlyMap<string, DraftService>,
+  services: Services,
+  own: Drafts,
   project: string,
   lacks: readonly Lack[],
 ): void {
   const draftOf = (service: Service | undefined) =>
     service?.project === project ? own.get(service.name) : undefined
-  for (const { line, owner, direction, other, obstacle, needs } of lacks) {
-    if (obstacle === 'other-dns-server')
-      draftOf(owner)?.note(
-        obstacle,
-        `It uses another DNS server, whose answers allow nothing. Point it at ${dockerResolver}.`,
-      )
-    const isElsewhere = ![project, ''].includes(owner.project) && line.deniedBy?.length === 1
-    for (const need of isElsewhere
-      ? offersOf([{ line, owner, direction, other, needs, attachment: undefined }])
-      : [])
-      draftOf(other?.service)?.note(
-        'denied-elsewhere',
-        `The ${direction} list of ${owner.name} denies it. Run: ${allowCommand(need.denial, owner.project)}`,
-      )
+  for (const { owner, obstacle } of lacks)
+    if (obstacle === otherServerNote.code) draftOf(owner)?.note(obstacle, otherServerNote.message)
+  const elsewhere = lacks.filter(
+    ({ line, owner, other }) =>
+      ![project, ''].includes(owner.project) &&
+      line.deniedBy?.length === 1 &&
+      draftOf(other?.service),
+  )
+  for (const { need, denial } of offersOf(services, elsewhere)) {
+    const command = allowCommand(denial, need.owner.project)
+    draftOf(need.other?.service)?.note(
+      'denied-elsewhere',
+      `The ${need.direction} list of ${need.owner.name} denies it. Run: ${command}`,
+    )
   }
 }
 
-/** Lists the denials of one project. The allowance of a client also adds the entry of its server. */
-export function denialsOf(services: Services, lacks: readonly Lack[]): readonly Denial[] {
-  const mirrored = new Set(
-    lacks.flatMap(({ line, direction, needs }) =>
-      direction === 'egress' && needs.some(({ other }) => other) ? [line] : [],
-    ),
+/** A list need not have been in force during an observation, so an entry must be unused by both records. */
+function listOf(
+  own: DraftService,
+  direction: Direction,
+  use: Use | undefined,
+  observed: Observed | undefined,
+): readonly (readonly [Direction, PlannedList])[] {
+  const list = own.lists[direction]
+  if (list === undefined) return []
+  const candidates =
+    use?.isComplete === true
+      ? observed
+        ? findUnobserved(own, direction, observed)
+        : list.kept
+      : []
+  const unused = candidates.filter((word) =>
+    list.expand(word).every((entry) => use?.isUnused(direction, entry)),
   )
-  const offers = offersOf(
-    lacks.filter(({ line, direction }) => direction === 'egress' || !mirrored.has(line)),
-  )
-  return offers.map((offer) => withWarning(services, offer))
-}
-
-function withWarning(services: Services, { need, denial }: Offer): Denial {
-  const list = need.owner.lists?.policy[need.direction] ?? []
-  const warning = findWidening(services, parseAll(list, need.direction), need)
-  return { ...denial, ...(warning !== undefined && { warning }) }
-}
-
-function plannedOf({ service, lists, notes }: DraftService, hasRun: boolean): PlannedService {
-  return {
-    project: service.project,
-    name: service.name,
-    hasRun,
-    ...(lists.ingress && { ingress: lists.ingress.planned([]) }),
-    ...(lists.egress && { egress: lists.egress.planned([]) }),
-    notes: decisive(notes),
-  }
+  return [[direction, { entries: list.words, added: list.added, unused }]]
 }

@@ -3,20 +3,22 @@
  * known by its stopped or removed containers. A container without a project counts as a service of the project ''.
  */
 import type { DeclaredService, WrittenLists } from '../../api/plan.ts'
-import { type Container, labelsOf } from '../../driver/container/record.ts'
+import { type Container, labelsOf, type Options } from '../../driver/container/record.ts'
 import type { ContainerRecords } from '../../driver/container/records.ts'
 import type { Selector } from '../../driver/container/select.ts'
 import { DriverError } from '../../driver/error.ts'
 import { policyAsWritten } from '../../driver/model/policy/effective.ts'
 import { readPolicy } from '../../driver/model/policy/options.ts'
 import { displayName, type Names } from '../../names/names.ts'
+import { policyOptionNames } from '../../names/option-names.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
-import { directions, EntryError } from '../../topology/policy/entry.ts'
+import { type Direction, directions, EntryError } from '../../topology/policy/entry.ts'
 import { policyInForce } from '../../topology/policy/in-force.ts'
-import type { Policy } from '../../topology/policy/list.ts'
+import { formatList, type Policy, type WrittenPolicy } from '../../topology/policy/list.ts'
 import { expandList } from '../../topology/policy/stored.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { cachedByIdentity } from '../../values/cache.ts'
 
 /** The parts of the core from which the services are read. */
 export interface ServiceSources {
@@ -34,6 +36,8 @@ export interface ServiceSources {
 export interface Lists {
   readonly written: WrittenLists
   readonly policy: Policy
+  /** The written lists without the defaults of the host and the network. */
+  readonly own: WrittenLists
 }
 
 /** A service on one of its networks. */
@@ -84,7 +88,7 @@ export class Services {
   readonly #declared = new Map<string, DeclaredService>()
   readonly #read = new Map<string, Service>()
 
-  /** The lists of `declared` services are canonical. They apply to those services that have no running container. */
+  /** The lists of `declared` services replace the labels of those that have no running container. */
   constructor(sources: ServiceSources, project = '', declared: readonly DeclaredService[] = []) {
     const members = membersOf(sources)
     this.sources = sources
@@ -117,6 +121,12 @@ export class Services {
     return member && this.#get(member.key)
   }
 
+  /** Returns the service of an endpoint, also shortly after its end. */
+  ofEndpoint(id: string): Service | undefined {
+    const { names, containers } = this.sources
+    return this.ofContainer(containers.records.ofEndpoint(id)?.name ?? displayName(id, names))
+  }
+
   /** Returns the endpoints of a service's running containers. */
   endpointsOf(service: Service): readonly Endpoint[] {
     return this.#byKey.get(keyOf(service))?.flatMap(({ endpoints }) => endpoints) ?? []
@@ -143,14 +153,22 @@ export class Services {
       return { ...service, attachments, lists: combine(attachments) }
     }
     const declared = this.#declared.get(key)
-    const attachments = container === undefined ? [] : formerAttachments(sources, container)
-    if (declared !== undefined) {
-      const lists = expand(sources.store, declared)
-      return { ...service, attachments: attachments.map((one) => ({ ...one, lists })), lists }
-    }
-    const labelled = container && readLists(sources, labelsOf(container))
-    return { ...service, attachments, lists: combine(attachments) ?? labelled }
+    const labels = withLists(container && labelsOf(container), declared)
+    if (labels === undefined) return { ...service, attachments: [], lists: undefined }
+    const attachments = container ? formerAttachments(sources, container, labels) : []
+    return { ...service, attachments, lists: combine(attachments) ?? readLists(sources, labels) }
   }
+}
+
+function withLists(labels: Options | undefined, lists: WrittenLists | undefined) {
+  if (lists === undefined) return labels
+  const result = { ...labels }
+  for (const direction of directions) {
+    const list = lists[direction]
+    if (list === undefined) delete result[policyOptionNames[direction]]
+    else result[policyOptionNames[direction]] = formatList(list)
+  }
+  return result
 }
 
 /** Lists the containers, the most relevant first: running ones, then the newest. */
@@ -190,20 +208,21 @@ function attachmentOf({ store, names }: ServiceSources, endpoint: Endpoint): Att
   const network = store.get('network', endpoint.network)
   if (network === undefined) return []
   const aliases = store.get('dockerName', endpoint.id)?.names ?? [displayName(endpoint.id, names)]
-  const { ingress, egress } = { ...endpoint.policy, ...endpoint.writtenPolicy }
+  const given = { ...endpoint.policy, ...endpoint.writtenPolicy }
   return {
     network,
     networkName: displayName(network.id, names),
     names: aliases.map((name) => name.toLowerCase()),
-    lists: {
-      written: { ...(ingress && { ingress }), ...(egress && { egress }) },
-      policy: policyInForce(store, endpoint) ?? {},
-    },
+    lists: { ...writtenOf(given, network), policy: policyInForce(store, endpoint) ?? {} },
   }
 }
 
 /** Returns the attachments that a container would have at its next start. */
-function formerAttachments(sources: ServiceSources, container: Container): readonly Attachment[] {
+function formerAttachments(
+  sources: ServiceSources,
+  container: Container,
+  labels: Options,
+): readonly Attachment[] {
   const { store, hostId, names, containers } = sources
   return container.networks.flatMap(({ id, name, names: aliases, options }) => {
     const network =
@@ -213,7 +232,7 @@ function formerAttachments(sources: ServiceSources, container: Container): reado
         .find((one) => (one.host ?? hostId) === hostId && names.get(one.id) === name)
     if (network === undefined) return []
     const given = {
-      ...labelsOf(container),
+      ...labels,
       ...containers.records.rememberedOf(container, name),
       ...options,
     }
@@ -225,35 +244,37 @@ function formerAttachments(sources: ServiceSources, container: Container): reado
 /** Returns undefined for invalid options, with which the container cannot start. */
 function readLists(
   { store, settings: { defaultEgress } }: ServiceSources,
-  options: Readonly<Record<string, string>>,
+  options: Options,
   network?: Network,
 ): Lists | undefined {
   try {
     const policy = readPolicy(options)
     const sources = { policy, securityGroups: [], defaultEgress }
-    return expand(store, network === undefined ? policy : policyAsWritten(sources, network))
+    const given = network === undefined ? policy : policyAsWritten(sources, network)
+    const expanded = (direction: Direction) =>
+      given[direction] && { [direction]: expandList(store, given[direction], direction) }
+    const observes = given.observes === true && { observes: true }
+    return {
+      ...writtenOf(given, network),
+      policy: { ...expanded('ingress'), ...expanded('egress'), ...observes },
+    }
   } catch (error) {
-    if (error instanceof DriverError) return undefined
+    if (error instanceof DriverError || error instanceof EntryError) return undefined
     throw error
   }
 }
 
-function expand(reader: Reader, given: Policy): Lists | undefined {
-  const written: { -readonly [Key in keyof WrittenLists]: WrittenLists[Key] } = {}
-  const expanded = { ...written }
-  for (const direction of directions) {
-    const list = given[direction]
-    if (list === undefined) continue
-    written[direction] = list
-    try {
-      expanded[direction] = expandList(reader, list, direction)
-    } catch (error) {
-      if (error instanceof EntryError) return undefined
-      throw error
-    }
-  }
-  return { written, policy: { ...expanded, observes: given.observes } }
+function writtenOf(given: WrittenPolicy, network: Network | undefined): Omit<Lists, 'policy'> {
+  const defaults = network && defaultsOf(network)
+  const isOwn = (direction: Direction) =>
+    !(direction === 'egress' && given.isHostDefault) &&
+    given[direction]?.join() !== defaults?.[direction]?.join()
+  const listsOf = (sides: readonly Direction[]): WrittenLists =>
+    Object.fromEntries(sides.flatMap((side) => (given[side] ? [[side, given[side]]] : [])))
+  return { written: listsOf(directions), own: listsOf(directions.filter(isOwn)) }
 }
+
+const defaultsOf = cachedByIdentity(({ options }: Network) => readPolicy(options))
 
 /** A label gives all networks the same lists. With options, the first network that has a list decides. */
 function combine(attachments: readonly Attachment[]): Lists | undefined {
@@ -261,5 +282,5 @@ function combine(attachments: readonly Attachment[]): Lists | undefined {
   if (all.length === 0) return undefined
   const merged = <Part extends keyof Lists>(part: Part): Lists[Part] =>
     Object.assign({}, ...all.map((lists) => lists[part]))
-  return { written: merged('written'), policy: merged('policy') }
+  return { written: merged('written'), policy: merged('policy'), own: merged('own') }
 }

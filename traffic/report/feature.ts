@@ -10,6 +10,7 @@ import type { DnsFeature } from '../../policy/dns/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { closest } from '../../text/typing.ts'
 import type { TrafficFeature } from '../feature.ts'
+import { offerFor } from '../plan/job-offer.ts'
 import { Recorder } from './recorder.ts'
 import type { Run } from './run.ts'
 import { endedMax, type Runs } from './runs.ts'
@@ -42,6 +43,7 @@ export function startReports(
     nameOf: (endpoint) => names.get(endpoint),
     containerOf: (endpoint) => containers.records.ofEndpoint(endpoint),
     searchOf,
+    offerFor: (endpoint, line) => offerFor(core, endpoint, line),
     nameUpdates: docker.updates,
   })
   const { runs } = recorder

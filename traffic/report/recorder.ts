@@ -56,6 +56,7 @@ export interface RecorderDependencies extends SightingDependencies {
   ) => Pick<Container, 'id' | 'service' | 'jobService'> | undefined
   readonly searchOf: (endpoint: string) => readonly string[]
   /** Emits when those may have changed. */
+  readonly offerFor: (endpoint: string, line: ReportLine) => ReportLine['offer']
   readonly nameUpdates: Source<unknown>
 }
 
@@ -196,7 +197,12 @@ export class Recorder {
     // The search reads the whole list, so a flood must not repeat it.
     const cause = explain?.()
     if (cause !== undefined) run.add({ ...line, count: 0, cause })
-    if (job !== undefined) this.jobDenials.emit({ job, line: { ...line, ...(cause && { cause }) } })
+    if (job === undefined) return
+    const offer = this.#dependencies.offerFor(endpoint, line)
+    this.jobDenials.emit({
+      job,
+      line: { ...line, ...(cause && { cause }), ...(offer && { offer }) },
+    })
   }
 
   #addGap({ port, of, reason }: Gap): void {

@@ -1,8 +1,10 @@
 /** The denials of a job: those that its file expects, and the notice for each other one. */
+
+import { shellWord, withUsualPort } from '../../../api/plan.ts'
 import type { ReportLine, RunReport } from '../../../api/report.ts'
 import { matchesEntry } from '../../../topology/policy/cover.ts'
 import { matchesName, type PolicyEntry, parseEntry } from '../../../topology/policy/entry.ts'
-import { isListable, isListableName } from '../../../traffic/entries.ts'
+import { isListable } from '../../../traffic/entries.ts'
 import { CommandError } from '../error.ts'
 import { detailsOf } from '../report-view.ts'
 
@@ -46,15 +48,12 @@ export function withExpected(report: RunReport, expected: readonly string[]): Ru
   return { ...report, lines: report.lines.map(mark) }
 }
 
-/** Returns the notice for a new denial. The job chooses the names, so the command has only exact entries. */
+/** Returns the notice for a new denial. */
 export function formatDenial(job: string, line: ReportLine): string {
-  const { unit, destination, entries } = line
+  const { unit, destination, offer } = line
   if (destination === '') return 'denied further destinations, which are not listed'
-  const isLookup = unit === 'lookups'
-  const denied = `denied ${isLookup ? 'the lookup of ' : ''}${destination}${detailsOf(line)}`
-  const entry = isLookup
-    ? isListableName(destination) && `${destination}:443`
-    : entries.find((text) => isListable(text, 'egress'))
-  if (!entry) return denied
-  return `${denied}; to allow ${isLookup ? 'HTTPS' : 'it'}, run: midonet policy add --job ${job} ${entry}`
+  const denied = `denied ${unit === 'lookups' ? 'the lookup of ' : ''}${destination}${detailsOf(line)}`
+  if (offer === undefined) return denied
+  const what = offer.lacksPort ? 'HTTPS' : offer.warning ? 'it without a check of the name' : 'it'
+  return `${denied}; to allow ${what}, run: midonet policy add --job ${job} ${shellWord(withUsualPort(offer))}`
 }

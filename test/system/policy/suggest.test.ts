@@ -214,7 +214,7 @@ test.serial('a reset starts a new observation, and a killed agent is reported', 
   await must(t, 'docker network create -d midonet plain')
   t.regex(
     await error('suggest', 'plain'),
-    /no container on plain has run in observe mode; set the label/,
+    /no container on plain has run in observe mode; run midonet observe/,
   )
   t.regex(await error('suggest', 'plian'), /no network is named plian; /)
   await engine.sleeper(
@@ -257,7 +257,7 @@ networks: { front: *network, back: *network }`
 
   await compose('blog', false, 'up -d')
   for (const command of ['suggest', 'reset']) {
-    t.regex(await error(command, 'blog'), /no container on blog_back has run in observe mode; set/)
+    t.regex(await error(command, 'blog'), /no container on blog_back has run in observe mode; run midonet observe/)
     t.regex(await error(command, 'site'), /site is a service; specify a network: blog_front\n/)
     t.regex(await error(command, 'blog-cache-1'), /is a container; specify a network: blog_back\n/)
   }
