@@ -16,10 +16,11 @@ import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import { hostNamer } from '../topology/host-name.ts'
 import type { Endpoint, Network } from '../topology/model.ts'
 import { containerPeerOf, type Direction, type Peer, parseEntry } from '../topology/policy/entry.ts'
-import { hostGroupId, peerGroupId } from '../topology/policy/ids.ts'
+import { hostGroupId } from '../topology/policy/ids.ts'
 import { findBypassed, hasLongList, sharedEntriesOf } from '../topology/policy/in-force.ts'
 import { referencesIn } from '../topology/policy/list.ts'
 import { checkedPortsOf } from '../topology/policy/name-check.ts'
+import { peerGroupsOf, resolvePeer } from '../topology/policy/name-scope.ts'
 import { localityOf, mayOpen, patternsMatching } from '../topology/policy/names.ts'
 import { storedListOf } from '../topology/policy/stored.ts'
 import { referrers } from '../topology/referrers.ts'
@@ -49,8 +50,16 @@ export interface ShowDependencies {
   readonly unlabelledOf?: (endpoint: string) => WrittenLists | undefined
 }
 
+/** An entry with the meaning of its name. */
+export interface ShownEntry extends EntryInForce {
+  /** The project to which the name is limited, because the entry names it or because it is the container's own. */
+  readonly project?: string
+}
+
 /** A policy with its difference from the container's labels. */
 export interface ShownPolicy extends PolicyInForce {
+  readonly ingress?: readonly ShownEntry[]
+  readonly egress?: readonly ShownEntry[]
   /** For each amended list, the entries that the label lacks. Only the container's host knows them. */
   readonly unlabelled?: WrittenLists
 }
@@ -192,7 +201,7 @@ function describeList(
   dependencies: ShowDependencies,
   place: Place,
   direction: Direction,
-): readonly EntryInForce[] {
+): readonly ShownEntry[] {
   const { reader, names } = dependencies
   const own = place.endpoint.policy?.[direction] ?? []
   const shared = sharedEntriesOf(reader, place.endpoint, direction)
@@ -210,9 +219,11 @@ function describeList(
       const all = aliased.length > 0 ? aliased : matchesOf(dependencies, place, peer)
       const checkedPorts = aliased.length > 0 ? undefined : checkedPortsOf(entry, place.endpoint)
       const storedList = sourceOf(text)
+      const [named] = peer.kind === 'container' ? resolvePeer(place.endpoint, peer) : []
       return {
         entry: text,
         kind: peer.kind,
+        ...(named?.project !== undefined && { project: named.project }),
         ...(all && { matches: all.slice(0, matchesMax), matchCount: all.length }),
         ...(checkedPorts && { checkedPorts }),
         ...(network !== undefined && { from: displayName(network, names) }),
@@ -272,7 +283,7 @@ function matchesOf(dependencies: ShowDependencies, place: Place, peer: Peer): Ma
     return group === undefined ? [] : completeGroup(reader, group).addresses.toSorted(compare)
   }
   if (peer.kind === 'container')
-    return membersOf(peerGroupId(network, peer.name, peer.network)).map((address) => {
+    return [...new Set(peerGroupsOf(endpoint, network, peer).flatMap(membersOf))].map((address) => {
       const name = owners.get(address)
       return { address, ...(name !== undefined && { name }) }
     })

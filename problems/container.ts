@@ -113,7 +113,7 @@ export const containerProblems = {
     'check that `docker ps` works',
   'service-name-lost': (p: Attachment & { service: string }) =>
     `container ${p.container} was reconnected to network ${p.network} without its alias ${p.service}, ` +
-    `so that name neither resolves nor matches in lists; ${recreate}`,
+    `so that name does not resolve; ${recreate}`,
   'endpoint-stale': (p: Attachment & { networkId: string }) =>
     `network ${p.network}: container ${p.container} is not running, but its endpoint still holds an ` +
     `address; run: docker network disconnect --force ${p.networkId} ${p.container}`,

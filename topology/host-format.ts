@@ -17,6 +17,11 @@ export function announceAgent(draft: Draft, id: string, since: string): void {
   draft.put('hostFormat', { id, since, format: formatRead })
 }
 
+/** Returns whether a host may write the current format. The store may still have the record of its previous agent. */
+export function mayWriteFormat(reader: Reader, host: string): boolean {
+  return outdatedHosts(reader).every(({ id }) => id === host)
+}
+
 /** Returns the hosts whose running agents cannot read a format. */
 export function outdatedHosts(
   reader: Reader,

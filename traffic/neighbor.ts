@@ -1,10 +1,13 @@
 /** The name by which a list admits the container at the other end of a connection, and no other project. */
 import { listedServiceOf } from '../driver/container/name-patterns.ts'
+import type { Service } from '../driver/container/record.ts'
 import type { Selector } from '../driver/container/select.ts'
 import { networksAround } from '../driver/model/policy/peers.ts'
 import { namedVipsOn } from '../driver/model/swarm/service-ids.ts'
 import type { RecentContainers } from '../policy/recent.ts'
+import { outdatedHosts } from '../topology/host-format.ts'
 import type { DockerName, Network } from '../topology/model.ts'
+import type { Reader } from '../topology/store/store.ts'
 import { indexed } from '../values/cache.ts'
 import { contains } from '../values/lookup.ts'
 import type { Neighbor } from './neighbor-spelling.ts'
@@ -12,9 +15,7 @@ import type { Neighbor } from './neighbor-spelling.ts'
 /** The sources of the names. */
 export interface NeighborDependencies {
   readonly recent: RecentContainers
-  readonly selector: Pick<Selector, 'labelledServiceOf' | 'networksOf'>
-  /** Returns the projects that have had a service of some name on a network, even if it has stopped since. */
-  readonly projectsWith?: (service: string, network: string) => readonly string[]
+  readonly selector: Pick<Selector, 'labelledServiceOf' | 'networksOf' | 'isNetworkOf'>
 }
 
 /** The endpoint of a list, and the endpoint and address at the other end. */
@@ -24,84 +25,71 @@ interface Ends {
   readonly address: string
 }
 
-const withName = indexed(({ names }: DockerName) => names.map((name) => name.toLowerCase()))
+const withName = indexed(({ names, otherNames = [] }: DockerName) =>
+  [...names, ...otherNames].map((name) => name.toLowerCase()),
+)
 
 /** Names the container or the Swarm service at the other end. `own` is the network of the list. */
 export function nameNeighbor(
-  { recent, selector, projectsWith }: NeighborDependencies,
+  dependencies: NeighborDependencies,
   own: Network,
   { endpoint, other, address }: Ends,
 ): Neighbor | undefined {
+  const { recent, selector } = dependencies
   if (other === undefined) return nameVip(recent, own, address)
-  const networkOf = (id: string) => recent.network(recent.endpoint(id)?.network ?? '')
-  const network = networkOf(other)
+  const network = recent.network(recent.endpoint(other)?.network ?? '')
   if (network === undefined) return undefined
   const [networkName = ''] = recent.names(network.id)
+  const names = recent.names(other)
+  const place = { network: networkName, needsNetwork: network.bridge !== own.bridge }
   const service = selector.labelledServiceOf(other)
-  const { name, project } = listedServiceOf(recent.names(other), networkName, service)
-  const matching = withName(recent.reader.list('dockerName'), name.toLowerCase()).map(
-    ({ id }) => id,
+  const named = nameService(dependencies, endpoint, service, network.id)
+  if (named !== undefined) return { ...place, ...named, container: named.project && names[0] }
+  const { name } = listedServiceOf(
+    names,
+    networkName,
+    contains(names, service?.name) ? service : undefined,
   )
-  // Nothing shows that a namesake without a project belongs to another one.
-  const isForeign = (id: string) =>
-    ![undefined, service?.project].includes(selector.labelledServiceOf(id)?.project)
-  // A stopped service runs again when the list is enforced.
-  const hadNamesake = (id: string) =>
-    projectsWith?.(name, recent.names(id)[0] ?? '').some(
-      (former) => former !== (service?.project ?? project),
-    )
-  const foreignBridges = [
-    ...matching.filter(isForeign).map(networkOf),
-    ...[network.id, ...selector.networksOf(endpoint)]
-      .filter(hadNamesake)
-      .map((id) => recent.network(id)),
-  ].flatMap((foreign) => foreign?.bridge ?? [])
-  const neighbor = { name, network: networkName, needsNetwork: network.bridge !== own.bridge }
-  if (foreignBridges.includes(network.bridge)) {
-    const replicas = matching.filter(
-      (id) => !isForeign(id) && networkOf(id)?.bridge === network.bridge,
-    )
-    const names = [other, ...replicas].flatMap((id) => recent.names(id).slice(0, 1))
-    return { ...neighbor, replicas: [...new Set(names)] }
-  }
+  const bridges = bridgesOfNamesakes(dependencies, name, service?.project)
+  if (bridges.includes(network.bridge)) return { ...place, name: names[0] ?? name }
   // A label applies on all networks of its container.
   const isAmbiguous = selector
     .networksOf(endpoint)
-    .some((id) => contains(foreignBridges, recent.network(id)?.bridge))
-  return isAmbiguous ? { ...neighbor, needsNetwork: true } : neighbor
+    .some((id) => contains(bridges, recent.network(id)?.bridge))
+  const isHidden = recent.endpoint(endpoint)?.nameScope?.services?.includes(name.toLowerCase())
+  return { ...place, name, needsNetwork: place.needsNetwork || isAmbiguous || isHidden === true }
 }
 
-/** A name on a network that a container of another project has got too. All names are in lower case. */
-export interface SharedName {
-  readonly name: string
-  readonly network: string
-  /** The containers that had the name before, which the recorded entries mean. */
-  readonly containers: readonly string[]
+/** Returns whether lists can name a project, which version 0.3.0 cannot read. */
+export function canNameProjects(reader: Reader): boolean {
+  return outdatedHosts(reader).length === 0
 }
 
-/** Returns the names that some endpoints, whose names have just changed, share with one other project. */
-export function findSharedNames(
+/** Names a service of a project. Its own project needs no name on its own networks. */
+function nameService(
   { recent, selector }: NeighborDependencies,
-  changed: ReadonlySet<string>,
-): readonly SharedName[] {
-  const firstNameOf = (id = '') => recent.names(id)[0]?.toLowerCase()
-  const networkOf = (id: string) => firstNameOf(recent.endpoint(id)?.network)
-  const projectOf = (id: string) =>
-    listedServiceOf(recent.names(id), networkOf(id) ?? '', selector.labelledServiceOf(id)).project
-  return [...changed].flatMap((endpoint) => {
-    const network = networkOf(endpoint)
-    const project = projectOf(endpoint)
-    if (network === undefined || project === undefined) return []
-    return recent.names(endpoint).flatMap((written) => {
-      const name = written.toLowerCase()
-      const earlier = withName(recent.reader.list('dockerName'), name)
-        .map(({ id }) => id)
-        .filter((id) => !changed.has(id) && networkOf(id) === network)
-      const projects = new Set(earlier.flatMap((id) => projectOf(id) ?? []))
-      if (projects.size !== 1 || projects.has(project)) return []
-      return { name, network, containers: earlier.flatMap((id) => firstNameOf(id) ?? []) }
-    })
-  })
+  endpoint: string,
+  service: Service | undefined,
+  network: string,
+): Pick<Neighbor, 'name' | 'project'> | undefined {
+  if (service?.project === undefined || !canNameProjects(recent.reader)) return undefined
+  const { name, project } = service
+  const isOwn =
+    selector.labelledServiceOf(endpoint)?.project === project &&
+    selector.isNetworkOf(project, network)
+  return isOwn ? { name } : { name, project }
+}
+
+/** Returns the bridges on which a container of another project has a name. */
+function bridgesOfNamesakes(
+  { recent, selector }: NeighborDependencies,
+  name: string,
+  project: string | undefined,
+): readonly string[] {
+  // Nothing shows that a namesake without a project belongs to another one.
+  return withName(recent.reader.list('dockerName'), name.toLowerCase())
+    .filter(({ id }) => ![undefined, project].includes(selector.labelledServiceOf(id)?.project))
+    .flatMap(({ id }) => recent.network(recent.endpoint(id)?.network ?? '')?.bridge ?? [])
 }
 
 function nameVip(recent: RecentContainers, own: Network, address: string): Neighbor | undefined {

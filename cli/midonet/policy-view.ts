@@ -2,7 +2,7 @@
 
 import type { EntryInForce, PolicyInForce } from '../../api/policy.ts'
 import { policyOptionNames, unfilteredLabel } from '../../names/option-names.ts'
-import type { ShownPolicy } from '../../policy/show.ts'
+import type { ShownEntry, ShownPolicy } from '../../policy/show.ts'
 import { joinLines } from '../../text/escape.ts'
 import { table } from '../../text/table.ts'
 import { groupBy } from '../../topology/group-by.ts'
@@ -78,14 +78,16 @@ function sourceText({ storedList, from }: EntryInForce): string {
   return parts.length === 0 ? '' : ` (${parts.join(', ')})`
 }
 
-function matchesText({ entry, kind, matches, matchCount = 0 }: EntryInForce, host: string): string {
+function matchesText(listed: ShownEntry, host: string): string {
+  const { entry, kind, project, matches, matchCount = 0 } = listed
+  const ofProject = project === undefined ? '' : ` of project ${project}`
   if (kind === 'any') return 'all addresses'
   if (kind === 'internet') return 'public addresses'
   if (kind === 'local-containers') return "this host's containers, through a published port"
   if (kind === 'cidr') return entry.match(/\/\d/) ? 'this subnet' : 'this address'
   if (matches === undefined) return `known only on host ${host}`
   if (matchCount === 0)
-    return kind === 'dns' ? 'no address yet' : 'no running container has this name'
+    return kind === 'dns' ? 'no address yet' : `no running container${ofProject} has this name`
   const shown = matches.slice(0, limits.matches).map(({ address, name }) => {
     const isNamed = name !== undefined && (kind !== 'dns' || entry.startsWith('*'))
     return isNamed ? `${address} (${name})` : address

@@ -3,6 +3,7 @@
  * They are in the record of each container, so they outlive its restart and end with it. The examination (examine.ts)
  * puts them in the place of the labels, so all rules of labels apply to them.
  */
+import { LRUCache } from 'lru-cache'
 import type { AmendmentRequest } from '../../api/amendment.ts'
 import { ApiError } from '../../api/error.ts'
 import type { WrittenLists } from '../../api/plan.ts'
@@ -23,12 +24,15 @@ import type { Examiner } from './examine.ts'
 import type { Examined } from './examined.ts'
 import { checkInterfaces, nameOf } from './exposure.ts'
 import { type Decision, reasonOf } from './filters.ts'
+import { putNameScope } from './name-scopes.ts'
 import { attachmentOn, type Container, type Options, readContainer, readListed } from './record.ts'
 import type { ContainerRecords } from './records.ts'
 import { isEmpty } from './remembered.ts'
 
 /** The number of entries of a list that a note shows. */
 const notedMax = 8
+/** The number of services whose latest request is kept. */
+const latestMax = 256
 
 /** The DNS settings of Docker, which Join checks too. */
 export interface DnsSettings {
@@ -55,10 +59,17 @@ interface Change {
   readonly decisions: readonly (readonly [endpoint: string, Decision])[]
 }
 
+/** The lists that were last requested for a service, in canonical text, and the Unix time in milliseconds. */
+export interface LatestAmendment {
+  readonly lists: WrittenLists
+  readonly atMs: number
+}
+
 /** The amendments of this host's containers. */
 export class Amendments {
   readonly #dependencies: AmendmentsDependencies
   readonly #turns = new KeyedMutex()
+  readonly #latest = new LRUCache<string, LatestAmendment>({ max: latestMax })
 
   constructor(dependencies: AmendmentsDependencies) {
     this.#dependencies = dependencies
@@ -69,11 +80,13 @@ export class Amendments {
     const { state, docker, records, reconsider } = this.#dependencies
     const labels = labelsFor(request)
     if (!records.isLoaded) throw unavailableRecords('read')
-    return this.#turns.take(`${request.project} ${request.service}`, async () => {
+    const key = `${request.project}/${request.service}`
+    return this.#turns.take(key, async () => {
       const containers = await this.#containersOf(request)
       const changes = await Promise.all(containers.map((one) => this.#prepare(one, labels)))
       try {
         await this.#commit(changes)
+        this.#noteLatest(key, labels)
       } finally {
         // The loops may have acted on the records meanwhile, and a container may have started.
         await docker.refresh()
@@ -82,6 +95,21 @@ export class Amendments {
       await within(limits.settleMs, unsettledMessage, state.settled(state.store.revision))
       return containers.map(({ name }) => name).sort()
     })
+  }
+
+  /** Returns what this agent was last asked for. Nothing else shows the new lists of a service without containers. */
+  latestOf(project: string, service: string): LatestAmendment | undefined {
+    return this.#latest.peek(`${project}/${service}`)
+  }
+
+  #noteLatest(key: string, labels: Options): void {
+    if (isEmpty(labels)) return void this.#latest.delete(key)
+    const given = directions.flatMap((direction) => {
+      const list = listIn(labels, direction)
+      return list === undefined ? [] : [[direction, list] as const]
+    })
+    const lists = { ...this.#latest.peek(key)?.lists, ...Object.fromEntries(given) }
+    this.#latest.set(key, { lists, atMs: Date.now() })
   }
 
   /** Returns the entries of a container's amended lists that its labels lack, or undefined without an amendment. */
@@ -209,6 +237,7 @@ export class Amendments {
         for (const [id, decision] of changes.flatMap(({ decisions }) => decisions)) {
           const endpoint = draft.get('endpoint', id)
           if (endpoint !== undefined) applyDecision(draft, state, endpoint, decision)
+          putNameScope(draft, records, id, true)
         }
       })
     } catch (error) {

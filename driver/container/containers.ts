@@ -68,7 +68,8 @@ export function startContainers(scope: Scope, dependencies: ContainersDependenci
   const amendments = new Amendments({ ...shared, state, dns: dependencies.dns, reconsider })
   const checks = startChecks(scope, shared)
   const notes = () => [...checks(), ...amendments.notes()]
-  const selector = new Selector({ reader: store, names: docker.names, records })
+  const projectOfNetwork = (id: string) => examiner.projectOfNetwork(id)
+  const selector = new Selector({ reader: store, names: docker.names, records, projectOfNetwork })
   const release = async (project: string, service: string | undefined) => {
     const names = examiner.services.release(project, service)
     await reconsider()

@@ -18,6 +18,7 @@ import { readingsOf } from './name-patterns.ts'
 import {
   type Attachment,
   type Container,
+  composeNetworkOf,
   isOfOldCompose,
   labelsOf,
   type Options,
@@ -139,6 +140,12 @@ export class Examiner {
     const reference = { id: '', name: gatewayBridge }
     await this.loadNetworks([reference])
     return this.#summaries.find(reference)?.id
+  }
+
+  /** Returns the project that has created a network of an examined container. */
+  projectOfNetwork(id: string): string | undefined {
+    const summary = this.#summaries.find({ id, name: '' })
+    return summary && composeNetworkOf(summary)?.project
   }
 
   /** Compares a container with its image, unless the origins of its labels are known. */

@@ -34,12 +34,6 @@ export function confirmedReadings(
   return [...new Set([...byNetwork.filter(isAlias), ...readings.filter(isAlias), ...byNetwork])]
 }
 
-/** The name by which a suggested list refers to a container. */
-export interface ListedService extends Service {
-  /** Set for a container of `docker compose run` that lacks the alias of its service. */
-  readonly lacksAlias?: true
-}
-
 /**
  * Returns the name that all replicas of a container share on a network, or else its own name. `names` are the
  * container's name, its aliases, its short id and its hostname, usually in this order.
@@ -48,12 +42,10 @@ export function listedServiceOf(
   [container = '', ...others]: readonly string[],
   network: string,
   labelled: Service | undefined,
-): ListedService {
+): Service {
   const [service] = labelled ? [labelled] : confirmedReadings(container, others, network)
   if (service !== undefined && others.includes(service.name)) return service
   const end = others.findIndex((name) => /^[0-9a-f]{12}$/.test(name))
   const [alias] = others.slice(0, end < 0 ? undefined : end)
-  if (alias !== undefined) return { name: alias }
-  const isOneOff = /[-_]run[-_][0-9a-f]{12}$/.test(container)
-  return service !== undefined && isOneOff ? { ...service, lacksAlias: true } : { name: container }
+  return { name: alias ?? container }
 }

@@ -39,6 +39,7 @@ import { BypassError } from './exposure.ts'
 import { type KnownOwner, reasonOf } from './filters.ts'
 import type { Identifier } from './identify.ts'
 import type { Inspections } from './inspections.ts'
+import { putNameScope } from './name-scopes.ts'
 import { labelsOf, type Options } from './record.ts'
 import type { ContainerRecords } from './records.ts'
 
@@ -232,6 +233,7 @@ export class PendingEndpoints {
       await store.transact((draft) => {
         const current = draft.get('endpoint', endpoint.id)
         if (current !== undefined) applyDecision(draft, state, current, decision)
+        putNameScope(draft, records, endpoint.id, !isExempt)
       })
       const repair = repairOf(owner, decision)
       if (repair !== undefined) report(repair)

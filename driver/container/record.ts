@@ -17,6 +17,12 @@ export interface Service {
   readonly project?: string | undefined
 }
 
+/** Another container under a name of its own. */
+export interface Link {
+  readonly alias: string
+  readonly container: string
+}
+
 /** A container on one of its networks. */
 export interface Attachment {
   /** The network id. It is empty until the container has first joined the network. */
@@ -28,6 +34,8 @@ export interface Attachment {
   readonly names: readonly string[]
   /** The options of the endpoint. They are undefined, like the aliases, until Docker has described the attachment. */
   readonly options: Options | undefined
+  /** The aliases that `--link` gives other containers for this one alone, in lower case. */
+  readonly links?: readonly Link[]
   /** The MAC address that the container's settings request. */
   readonly fixedMac?: string
   /** The gateways of the network, while the container runs. */
@@ -144,6 +152,7 @@ const attachmentSchema = z.object({
   IPv6Gateway: text,
   Aliases: texts,
   DNSNames: texts,
+  Links: texts,
   DriverOpts: options,
 })
 
@@ -183,12 +192,14 @@ export function readContainer(id: string, description: unknown): Container {
     const aliases = [...(settings?.DNSNames ?? []), ...(settings?.Aliases ?? [])]
     const names = [name, ...swarmNamesOf(name, labels, network), ...aliases, id.slice(0, 12)]
     const gateways = [settings?.Gateway, settings?.IPv6Gateway].flatMap((address) => address || [])
+    const links = (settings?.Links ?? []).flatMap(readLink)
     return {
       id: settings?.NetworkID ?? '',
       name: network,
       endpoint: settings?.EndpointID ?? '',
       names: [...new Set(names)].filter((alias) => alias !== ''),
       options: settings?.DriverOpts ?? {},
+      ...(links.length > 0 && { links }),
       ...(fixedMac && { fixedMac }),
       ...(gateways.length > 0 && { gateways }),
     }
@@ -205,6 +216,16 @@ export function readContainer(id: string, description: unknown): Container {
     config: HostConfig ? hostConfigOf(HostConfig, Config?.ExposedPorts ?? {}) : undefined,
     networks,
   }
+}
+
+/** Docker writes a link as `CONTAINER:ALIAS`, or as `/CONTAINER:/OWNER/ALIAS`. */
+function readLink(text: string): Link | [] {
+  const [container = '', alias = container] = text
+    .toLowerCase()
+    .split(':')
+    .map((part) => part.replace(/^.*\//, ''))
+  const isValid = alias !== container && namePattern.test(alias) && namePattern.test(container)
+  return isValid ? { alias, container } : []
 }
 
 /** Returns what a listing shows of a container. */

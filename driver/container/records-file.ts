@@ -1,6 +1,6 @@
 /**
  * The format of the file `containers`. Its first line is about the engine, and each further line about a container
- * that has labels or remembered options, or about a Compose service that has a list.
+ * that has labels or remembered options, about a Compose service that has a list, or about a project.
  */
 import { z } from 'zod'
 import { fromJsonLines, toJsonLines } from '../../files/file.ts'
@@ -41,6 +41,12 @@ export interface StoredService extends ComposeSource {
   readonly latestS: number
 }
 
+/** The services that a project of Compose or a stack has had (projects.ts). */
+export interface StoredProject {
+  readonly name: string
+  readonly services: readonly string[]
+}
+
 /** The facts about the engine. */
 export interface StoredEngine {
   /** The Unix time of the upgrade in milliseconds, until the containers that were running then are known. */
@@ -56,6 +62,7 @@ export interface StoredRecords {
   readonly engine: StoredEngine
   readonly containers: readonly StoredContainer[]
   readonly services: readonly StoredService[]
+  readonly projects: readonly StoredProject[]
   /** The number of lines that could not be read. */
   readonly damaged: number
 }
@@ -92,6 +99,7 @@ const lineSchema = z.union([
     firstS: z.number(),
     latestS: z.number(),
   }),
+  z.object({ name: z.string(), services: z.array(z.string()) }),
   z.object({
     engine: z.object({
       upgradedMs: z.number().optional(),
@@ -115,6 +123,7 @@ export function parseRecords(text: string): StoredRecords {
     engine: { release, upgradedMs },
     containers: values.filter((line) => 'container' in line),
     services: values.filter((line) => 'project' in line),
+    projects: values.filter((line) => 'services' in line),
     damaged,
   }
 }
@@ -124,6 +133,7 @@ export function formatRecords({
   engine,
   containers,
   services,
+  projects,
 }: Omit<StoredRecords, 'damaged'>): string {
-  return toJsonLines([{ engine, format: 10 }, ...containers, ...services])
+  return toJsonLines([{ engine, format: 10 }, ...containers, ...services, ...projects])
 }

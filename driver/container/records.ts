@@ -4,12 +4,14 @@
  */
 import { join } from 'node:path'
 import { LRUCache } from 'lru-cache'
+import { Emitter } from '../../runtime/emitter.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { StateFile } from '../../runtime/state-file.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
 import type { DriverState } from '../context.ts'
 import { filterLabels } from './label-keys.ts'
-import { type Container, labelsOf, type Options } from './record.ts'
+import { Projects } from './projects.ts'
+import { type Container, labelsOf, type Options, provenServiceOf } from './record.ts'
 import {
   formatRecords,
   type Origin,
@@ -35,6 +37,9 @@ export interface RecordsDependencies extends Pick<DriverState, 'store'> {
 
 /** The records. No method throws. */
 export class ContainerRecords {
+  readonly projects: Projects
+  /** Emits after a project has got another service, or the service of a container has been proven. */
+  readonly serviceChanges = new Emitter<void>()
   readonly #scope: Scope
   readonly #dependencies: RecordsDependencies
   readonly #containers = new Map<string, Container>()
@@ -50,6 +55,14 @@ export class ContainerRecords {
     const { store, stateDir } = dependencies
     this.#scope = scope
     this.#dependencies = dependencies
+    this.projects = new Projects({
+      present: () => this.existing.flatMap(({ service }) => service ?? []),
+      onChange: () => {
+        this.#file.saveWithin(0)
+        this.serviceChanges.emit()
+      },
+      warn: (what) => scope.warn(what),
+    })
     this.#file = StateFile.ofText(scope, {
       name: 'container-records-file',
       what: 'the records of containers',
@@ -61,6 +74,7 @@ export class ContainerRecords {
           engine: this.#engine,
           containers: [...this.#stored.values()],
           services: this.#services,
+          projects: this.projects.stored,
         }),
     })
     scope.watch({
@@ -146,6 +160,7 @@ export class ContainerRecords {
     if (container === undefined) return
     this.#update(id, { isOfCompose })
     this.put(container)
+    this.serviceChanges.emit()
   }
 
   get(id: string): Container | undefined {
@@ -185,6 +200,7 @@ export class ContainerRecords {
     const { id, networks } = given
     const container = this.#stored.get(id)?.isOfCompose ? { ...given, unproven: undefined } : given
     this.#containers.set(id, container)
+    this.projects.note(provenServiceOf(container))
     for (const { endpoint } of networks)
       if (this.#dependencies.store.get('endpoint', endpoint) !== undefined)
         this.#owners.set(endpoint, container)
@@ -272,9 +288,10 @@ export class ContainerRecords {
   }
 
   #load(text: string | undefined): void {
-    const { engine, containers, services, damaged } = parseRecords(text ?? '')
+    const { engine, containers, services, projects, damaged } = parseRecords(text ?? '')
     this.#engine = { ...engine, ...this.#engine }
     this.#services = services
+    this.projects.load(projects)
     this.#stored.clear()
     for (const stored of containers) this.#stored.set(stored.container, stored)
     // These containers were reported while the file could not be read.

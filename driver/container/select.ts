@@ -7,7 +7,7 @@ import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { contains } from '../../values/lookup.ts'
 import { confirmedReadings, readingsOf, stemOf } from './name-patterns.ts'
-import type { Container, Service } from './record.ts'
+import { type Container, provenServiceOf, type Service } from './record.ts'
 import type { ContainerRecords } from './records.ts'
 
 type Kind = Selected['kind']
@@ -33,6 +33,8 @@ export interface SelectorDependencies {
   readonly reader: Reader
   readonly names: Names
   readonly records: Pick<ContainerRecords, 'ofEndpoint' | 'existing' | 'deleted'>
+  /** Returns the project that has created a network, according to its labels. */
+  readonly projectOfNetwork?: (id: string) => string | undefined
 }
 
 /** A container on some of its networks. */
@@ -51,10 +53,20 @@ export class Selector {
     this.#dependencies = dependencies
   }
 
-  /** Returns the service that the labels of an endpoint's container name, on this host or another. */
+  /** Returns the service that Compose or Swarm has given an endpoint's container, on this host or another. */
   labelledServiceOf(endpoint: string): Service | undefined {
     const { reader, records } = this.#dependencies
-    return records.ofEndpoint(endpoint)?.service ?? reader.get('dockerName', endpoint)?.service
+    const record = records.ofEndpoint(endpoint)
+    return record ? provenServiceOf(record) : reader.get('dockerName', endpoint)?.service
+  }
+
+  /** Returns whether a project has created a network. Any other network is external to it. */
+  isNetworkOf(project: string, id: string): boolean {
+    const { names, projectOfNetwork } = this.#dependencies
+    const owner = projectOfNetwork?.(id)
+    return owner === undefined
+      ? displayName(id, names).startsWith(`${project}_`)
+      : owner === project
   }
 
   /** Returns the ids of all networks of an endpoint's container, if that is or recently was on this host. */

@@ -5,12 +5,14 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import { addressOf } from '../../topology/cidr.ts'
+import { mayWriteFormat } from '../../topology/host-format.ts'
 import type { DeadHosts } from '../../topology/liveness.ts'
 import type { DockerName, Endpoint, Network } from '../../topology/model.ts'
+import { tasksPrefix } from '../../topology/policy/name-scope.ts'
 import { deviceMark } from '../../topology/references.ts'
 import { marked, referrers } from '../../topology/referrers.ts'
 import type { Change, Draft, Reader, Store } from '../../topology/store/store.ts'
-import { type Container, readListed, type Service } from '../container/record.ts'
+import { type Container, provenServiceOf, readListed, type Service } from '../container/record.ts'
 import type { ContainerRecords } from '../container/records.ts'
 import type { DockerContainer } from '../engine/docker.ts'
 import { balancedNetworks } from '../model/network/balancer.ts'
@@ -21,6 +23,7 @@ import {
   networksAround,
   putNames,
 } from '../model/policy/peers.ts'
+import { putRenamed } from '../model/policy/renamed.ts'
 import { namedVipsOn } from '../model/swarm/service-ids.ts'
 import type { HostEntry } from './hosts-file.ts'
 import { NameOwners } from './owners.ts'
@@ -119,6 +122,8 @@ export function affectsNames({ store, host }: HostContext, change: Change): bool
   }
   // The first other host needs the names and services of all containers.
   if (kind === 'addressGroup' || kind === 'host') return before === undefined
+  // The last outdated agent may have gone, so that names can have the current format.
+  if (kind === 'hostFormat' || kind === 'hostAlive') return true
   if (kind === 'endpoint')
     return value === undefined
       ? before !== undefined && isNear(before)
@@ -170,6 +175,30 @@ function serviceField(reader: Reader, service: Service | undefined): Pick<Docker
   return service !== undefined && isShared ? { service } : {}
 }
 
+/** The parts of a container that decide about its stored names. */
+type Named = Pick<Container, 'networks' | 'service' | 'unproven' | 'swarmService'>
+
+/** Returns the fields by which lists match a container beyond the names that DNS resolves. */
+function listedFields(
+  container: Named,
+  names: readonly string[],
+  stored: DockerName | undefined,
+): Pick<DockerName, 'project' | 'otherNames'> {
+  // The proof may be missing only because the agent has lost its records.
+  if (container.unproven !== undefined) {
+    const { project, otherNames } = stored ?? {}
+    return { ...(project && { project }), ...(otherNames && { otherNames }) }
+  }
+  const { name, project } = container.service ?? {}
+  const shared = names.slice(1).filter((alias) => !/^[0-9a-f]{12}$/.test(alias))
+  const tasks = container.swarmService === undefined ? [] : shared
+  const otherNames = namesToStore([
+    ...(name === undefined || names.includes(name) ? [] : [name]),
+    ...tasks.map((alias) => tasksPrefix + alias),
+  ])
+  return { ...(project && { project }), ...(otherNames.length > 0 && { otherNames }) }
+}
+
 /**
  * Stores the recorded names that the policies around a network lack, so that they allow the first connection of a
  * joining container. Any name that is missed here arrives with the next pass of sync.ts.
@@ -193,8 +222,10 @@ export function putKnownNames(
     const networkNames = namesToStore([attachment?.name ?? ''])
     if (networkNames.length > 0 && draft.get('dockerName', networkId) === undefined)
       putNames(draft, { id: networkId, host, names: networkNames })
-    if (names.length > 0)
-      putNames(draft, { id, host, names, ...serviceField(draft, container?.service) })
+    if (container === undefined || names.length === 0) continue
+    const listed = mayWriteFormat(draft, host) && listedFields(container, names, undefined)
+    const service = serviceField(draft, provenServiceOf(container))
+    putNames(draft, { id, host, names, ...service, ...listed })
   }
 }
 
@@ -202,7 +233,7 @@ export function putKnownNames(
 export async function writeNames(
   { store, host }: HostContext & { readonly store: Store },
   networkNames: ReadonlyMap<string, string>,
-  containers: Iterable<Pick<Container, 'networks' | 'service'>>,
+  containers: Iterable<Named>,
   listed: readonly DockerContainer[],
 ): Promise<void> {
   const detailed = new Set(
@@ -211,13 +242,17 @@ export async function writeNames(
   const needsAliases = (network: string, id: string) =>
     detailed.has(network) || hasAliases(store, id)
   const wanted: DockerName[] = []
-  const want = (id: string, given: readonly string[], service?: Service) => {
+  const isCurrent = mayWriteFormat(store, host)
+  const want = (id: string, given: readonly string[], service?: Service, container?: Named) => {
     const names = namesToStore(given)
     const stored = store.get('dockerName', id)
     // All hosts of a Swarm network would write its name.
     const owner = store.get('network', id)?.swarm === true ? (stored?.host ?? host) : host
-    const kept = stored?.takeovers && { takeovers: stored.takeovers }
-    const value = { id, host: owner, names, ...serviceField(store, service), ...kept }
+    const { takeovers, isRenamed, project, otherNames } = stored ?? {}
+    const kept = { ...(takeovers && { takeovers }), ...(isRenamed && { isRenamed }) }
+    const mayList = isCurrent || (project ?? otherNames) !== undefined
+    const fields = container && mayList && listedFields(container, names, stored)
+    const value = { id, host: owner, names, ...serviceField(store, service), ...fields, ...kept }
     if (names.length > 0 && !isDeepStrictEqual(stored, value)) wanted.push(value)
   }
   const others = [
@@ -228,13 +263,10 @@ export async function writeNames(
   ]
   for (const id of new Set([...detailed, ...others.map((network) => network.id)]))
     want(id, [networkNames.get(id) ?? ''])
-  for (const { networks, service } of containers)
-    for (const network of networks)
-      if (
-        needsAliases(network.id, network.endpoint) &&
-        store.get('endpoint', network.endpoint) !== undefined
-      )
-        want(network.endpoint, withServiceAliases(store, network.id, network.names), service)
+  for (const container of containers)
+    for (const { id, endpoint, names } of container.networks)
+      if (needsAliases(id, endpoint) && store.get('endpoint', endpoint) !== undefined)
+        want(endpoint, withServiceAliases(store, id, names), provenServiceOf(container), container)
   // Swarm containers and networks joined only by a router are included, because traces and flows show names.
   for (const container of store.list('host').length > 1 ? listed : [])
     for (const { id, network } of container.endpoints)
@@ -249,12 +281,20 @@ export async function writeNames(
     const values = wanted.splice(0, limits.written)
     const ids = orphaned.splice(0, limits.written)
     await store.transact((draft) => {
-      for (const value of values) if (isNamed(draft, value.id)) putNames(draft, value)
+      for (const value of values) if (isNamed(draft, value.id)) replaceNames(draft, value)
       for (const id of ids) if (!isNamed(draft, id)) draft.delete('dockerName', id)
     })
   }
   if (store.list('host').length > 1 && findWrongMembers(store, host).length > 0)
     await store.transact((draft) => correctMembers(draft, host))
+}
+
+function replaceNames(draft: Draft, value: DockerName): void {
+  const endpoint = draft.get('endpoint', value.id)
+  const [before = value.names[0]] = draft.get('dockerName', value.id)?.names ?? []
+  if (endpoint !== undefined && before !== value.names[0] && mayWriteFormat(draft, value.host))
+    putRenamed(draft, endpoint, value)
+  else putNames(draft, value)
 }
 
 function isNamed(reader: Reader, id: string): boolean {

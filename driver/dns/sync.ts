@@ -18,6 +18,7 @@ import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import { errorMessage, hasCode } from '../../values/error.ts'
 import type { Containers } from '../container/containers.ts'
+import { writeNameScopes } from '../container/name-scopes.ts'
 import type { Container } from '../container/record.ts'
 import type { DriverState } from '../context.ts'
 import type { DockerContainer } from '../engine/docker.ts'
@@ -103,6 +104,7 @@ export class NameSync {
       triggers: [
         onEvent(docker.updates, (update) => update === 'containers'),
         onEvent(containers.directory.moves),
+        onEvent(containers.records.serviceChanges),
         onEvent(dependencies.liveness.changes),
         onStore(state.store, (change) => affectsNames(state, change), limits.changeMs),
       ],
@@ -157,6 +159,7 @@ export class NameSync {
   async #storeNames(context: DriverState): Promise<void> {
     const { networkNames, containers = [] } = this.#dependencies.docker
     await writeNames(context, networkNames, this.#described(), containers)
+    await writeNameScopes(context.store, context.host, this.#dependencies.containers.records)
     await attachBalancers(context.store, context.host, networkNames)
   }
 

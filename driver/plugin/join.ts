@@ -19,6 +19,7 @@ import { addsFilters, applyDecision, decide, isApplied, repairOf } from '../cont
 import { BypassError, checkInterfaces } from '../container/exposure.ts'
 import type { Decision } from '../container/filters.ts'
 import type { Owner, Unknown } from '../container/identify.ts'
+import { putNameScope } from '../container/name-scopes.ts'
 import { type DriverContext, limits, settle } from '../context.ts'
 import { putKnownNames } from '../dns/registry.ts'
 import { DriverError } from '../error.ts'
@@ -198,6 +199,7 @@ async function attach(context: CallContext, joining: Joining, filters: JoinFilte
         if (other !== undefined) applyDecision(draft, context, other, decision)
       }
       putKnownNames(draft, context, network)
+      for (const { id } of [endpoint, ...others]) putNameScope(draft, context.records, id, true)
       bindEndpoint(draft, current(), link, sandbox)
     })
     await settle(context, revision)

@@ -10,6 +10,7 @@ import { keepSocket } from '../../api/kept-socket.ts'
 import type { Routes } from '../../api/routes.ts'
 import { listenOnSocket } from '../../api/socket.ts'
 import { restoreRunningHost } from '../../backup/backup.ts'
+import { Projects } from '../../driver/container/projects.ts'
 import { RecentCalls } from '../../driver/context.ts'
 import {
   type ContainerAccess,
@@ -193,7 +194,12 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     },
     examiner: { noteOptions() {} },
     checkTask: async () => {},
-    records: { fixedMacs: new Set(), ofEndpoint: () => undefined },
+    records: {
+      fixedMacs: new Set(),
+      ofEndpoint: () => undefined,
+      isOfCompose: () => undefined,
+      projects: new Projects({ present: () => [], onChange() {}, warn() {} }),
+    },
     engineDns: {
       given: new Emitter(),
       serversOf: ({ config }) => config?.dnsServers ?? [],

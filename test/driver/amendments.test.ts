@@ -50,7 +50,10 @@ test('an amendment keeps the other direction, and one without lists restores the
   await world.clock.advance(5_000)
   for (const name of ['one', 'open'])
     t.deepEqual(world.filtersOf(name), { ...wider, ingress: ['web:80'] })
+  const latest = () => world.containers.amendments.latestOf('shop', 'app')?.lists
+  t.deepEqual(latest(), { ...wider, ingress: ['web:80'] })
   await amend(world, {})
+  t.is(latest(), undefined)
   await world.clock.advance(5_000)
   t.deepEqual([world.filtersOf('one'), world.filtersOf('open')], [labelled, undefined])
   t.deepEqual(world.containers.notes(), [])

@@ -30,6 +30,9 @@ test('each kind of peer has a canonical form', (t) => {
     ['any/icmp', 'any/icmp'],
     ['db/udp', 'db/udp'],
     ['my.app@Shop_back:53-53/udp', 'my.app@shop_back:53/udp'],
+    ['Shop/App:80', 'shop/app:80'],
+    ['2024/3d.api@proxy:53/udp', '2024/3d.api@proxy:53/udp'],
+    ['shop/host/icmp', 'shop/host/icmp'],
     ['10.0.0.0/8:443/udp', '10.0.0.0/8:443/udp'],
     ['10.0.0.1/32', '10.0.0.1'],
     ['2001:DB8:0::1', '2001:db8::1'],
@@ -60,6 +63,14 @@ test('a bad entry is quoted with its correction', (t) => {
     ['db:90-80', 'write db:80-90'],
     ['db:*', 'write db'],
     ['db:80/icmp', 'write db/icmp'],
+    ['db/tpc', 'must be tcp, tls, udp'],
+    ['db/tcp:5432', 'must be tcp, tls, udp'],
+    ['db/5432', 'not a valid address'],
+    ['shop/app', 'as in shop/app:443'],
+    ['shop/app:80/tpc', 'write shop/app:80'],
+    ['shop/app:443/tls', 'write shop/app:443'],
+    ['shop/app:http', 'as in shop/app:80'],
+    ['shop/app@:80', 'NAME@NETWORK'],
     [':8080', 'write any:8080'],
     ['*:443', 'write any:443'],
     ['8080', 'any:8080'],
@@ -112,6 +123,7 @@ test('any text is either rejected or has a canonical form that parses to itself'
     'none',
     'any',
     'host',
+    'shop/',
   ]
   const texts = fc.array(fc.constantFrom(...pieces), { maxLength: 9 }).map((all) => all.join(''))
   const isStable = (text: string) => {

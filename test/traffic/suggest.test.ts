@@ -24,11 +24,6 @@ for (const [network, names, expected] of [
   ['shop_default', `shop_app.1.${task} app shop_app`, { name: 'app', project: 'shop' }],
   ['net', `box ${shortId} hostname`, { name: 'box' }],
   ['shop_default', `shop-app-1 ${shortId}`, { name: 'shop-app-1' }],
-  [
-    'shop_default',
-    `shop-job-run-${shortId} ${shortId}`,
-    { name: 'job', project: 'shop', lacksAlias: true },
-  ],
 ] as const)
   test(`the service of ${names} on ${network}`, (t) => {
     t.deepEqual(listedServiceOf(names.split(' '), network, undefined), expected)

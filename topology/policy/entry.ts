@@ -3,6 +3,7 @@
  *
  *   PEER[:PORT[-PORT]][/PROTOCOL]
  *   DNS-NAME:PORT[-PORT]/tls
+ *   PROJECT/NAME, followed by a port or a protocol
  *
  * A DNS name checks the TLS server name on TCP port 443, unless `/tcp` is written (name-check.ts).
  * Endpoints store each entry in its canonical text, which is also the text that diagnostics quote.
@@ -18,8 +19,13 @@ export const directions: readonly Direction[] = ['ingress', 'egress']
 /** The other end of the connections that an entry allows. */
 export type Peer =
   | { readonly kind: 'any' | 'internet' | 'host' | 'local-containers' }
-  /** `network` is undefined for the container's own network. */
-  | { readonly kind: 'container'; readonly name: string; readonly network: string | undefined }
+  /** `network` is undefined for the container's own network. With `project`, only its containers count. */
+  | {
+      readonly kind: 'container'
+      readonly name: string
+      readonly network: string | undefined
+      readonly project?: string
+    }
   | { readonly kind: 'cidr'; readonly cidr: string }
   /** `name` may start with `*.`, which matches any depth but not the domain itself. */
   | { readonly kind: 'dns'; readonly name: string }
@@ -102,6 +108,8 @@ export function describeLoopback(rest: string): string {
 }
 
 const containerName = /^[0-9a-z_][0-9a-z_.-]{0,252}$/
+/** Without a port or a protocol after the name, a misspelled protocol would pass for a service. */
+const projectPrefix = /^\w[\w-]{0,252}\/(?!(tcp|udp|sctp|icmp|tls|\d+)[@:/])(?=\w[^:/]*[:/])/
 const dnsLabel = /^[0-9a-z_]([0-9a-z_-]{0,61}[0-9a-z_])?$/
 
 /** The start of a container reads each entry dozens of times, and a list can have thousands. */
@@ -125,12 +133,16 @@ export function parseEntry(typed: string, direction: Direction): PolicyEntry {
 
 function readEntry(text: string, direction: Direction): PolicyEntry {
   if (text.includes('://')) throw new EntryError(describeUrl(text))
-  const [, address = text, suffix] = /^(.*)\/([a-z].*|)$/.exec(text) ?? []
+  const [prefix = ''] = projectPrefix.exec(text) ?? []
+  const [, unprefixed, suffix] = /^(.*)\/([a-z].*|)$/.exec(text.slice(prefix.length)) ?? []
+  const address = unprefixed === undefined ? text : prefix + unprefixed
   const [peerText, portText] = splitPort(address)
   const protocol = protocols.find((protocol) => protocol === suffix)
   if (suffix === 'tls') return parseTlsEntry(peerText, portText, direction)
   if (suffix !== undefined && protocol === undefined)
-    throw new EntryError(describeSuffix(address.replace(/\/[a-z].*/, ''), suffix))
+    throw new EntryError(
+      describeSuffix(prefix + address.slice(prefix.length).replace(/\/[a-z].*/, ''), suffix),
+    )
   if (protocols.some((protocol) => protocol === peerText) && portText === undefined)
     throw new EntryError(`the peer is missing; to allow every peer, write any/${peerText}`)
   const rest = text.slice(address.length - (portText === undefined ? 0 : portText.length + 1))
@@ -167,6 +179,8 @@ function describeSuffix(address: string, suffix: string): string {
   const withPort = splitPort(address)[1] === undefined ? `${address}:443` : address
   if (/^(tsl|ssl|https)$/.test(suffix))
     return `${rule}; write ${withPort}${withPort.endsWith(`:${httpsPort}`) ? '' : '/tls'}`
+  if (projectPrefix.test(`${address}/${suffix}:`) && !/[:/]/.test(address + suffix))
+    return `${rule}; the service of a project needs a port, as in ${address}/${suffix}:443`
   return /\w/.test(address) ? `${rule}; to allow the whole server, write ${withPort}` : rule
 }
 
@@ -182,7 +196,7 @@ export function formatEntry({ peer, protocol, ports, isTls, isUnchecked }: Polic
 export function formatPeer(peer: Peer, hasPort = false): string {
   switch (peer.kind) {
     case 'container':
-      return peer.network === undefined ? peer.name : `${peer.name}@${peer.network}`
+      return `${qualifiedNameOf(peer)}${peer.network === undefined ? '' : `@${peer.network}`}`
     case 'dns':
       return peer.name
     case 'cidr': {
@@ -193,6 +207,14 @@ export function formatPeer(peer: Peer, hasPort = false): string {
     default:
       return peer.kind
   }
+}
+
+/** Returns the name of some containers, with their project if it is given. */
+export function qualifiedNameOf({
+  name,
+  project,
+}: Pick<ContainerPeer, 'name' | 'project'>): string {
+  return project === undefined ? name : `${project}/${name}`
 }
 
 /** Returns the containers that a peer names. Docker answers an alias with dots itself, so a DNS name can be one. */
@@ -260,9 +282,16 @@ function parsePeer(text: string, rest: string, direction: Direction): Peer {
     )
   if (hostAliases.includes(text.replace(/\.$/, '')))
     throw new EntryError(`for the Docker host, write host${rest}`)
+  const project = projectPrefix.exec(text + rest)?.[0].slice(0, -1)
+  if (project !== undefined && /^[^:/]+\/[^:/]+$/.test(text))
+    return { ...parseContainerPeer(text.slice(project.length + 1)), project }
   if (/^[\d.*]+(\/.*)?$/.test(text) || /[:/]/.test(text)) return parseCidrPeer(text, rest)
+  const isDns = !text.includes('@') && /[.*]/.test(text)
+  return isDns ? parseDnsPeer(text, rest, direction) : parseContainerPeer(text)
+}
+
+function parseContainerPeer(text: string): ContainerPeer {
   const [name = '', network, ...others] = text.split('@')
-  if (network === undefined && /[.*]/.test(name)) return parseDnsPeer(name, rest, direction)
   const names = network === undefined ? [name] : [name, network]
   if (others.length === 0 && names.every((name) => containerName.test(name)))
     return { kind: 'container', name, network }

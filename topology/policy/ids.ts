@@ -64,6 +64,11 @@ export function peerGroupId(
   return `${prefix}peer:${digest([...scope, name.toLowerCase()])}`
 }
 
+/** Returns the id of the group of the running containers that have left a peer group because they were renamed. */
+export function renamedGroupId(peerGroup: string): string {
+  return `${peerGroup}-renamed`
+}
+
 /** Returns the id of the group of a host's own addresses. */
 export function hostGroupId(host: string): string {
   return `${prefix}host:${digest(host)}`

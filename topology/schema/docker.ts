@@ -125,6 +125,9 @@ export const policyListSchema = z.strictObject({
   defaultOf: z.array(idSchema).min(1).optional(),
 })
 
+/** The bounds of the names that lists match. */
+export const nameLimits = { services: 256, links: 256, otherNames: 64 } as const
+
 /** A Docker endpoint on host `host`; its port and binding have the same id. */
 export const endpointSchema = z.strictObject({
   id: idSchema,
@@ -168,6 +171,21 @@ export const endpointSchema = z.strictObject({
    * or beside an agent of version 0.3.0, which cannot read this field.
    */
   checksNames: z.literal(true).optional(),
+  /**
+   * The names in the lists that have a meaning of their own (policy/name-scope.ts), in lower case. It is empty while
+   * the container is unknown, and absent if the container has started under or beside an agent of version 0.3.0.
+   */
+  nameScope: z
+    .strictObject({
+      project: hostNameSchema.optional(),
+      /** The services that the project has had. */
+      services: z.array(hostNameSchema).max(nameLimits.services).optional(),
+      links: z
+        .array(z.strictObject({ alias: hostNameSchema, container: hostNameSchema }))
+        .max(nameLimits.links)
+        .optional(),
+    })
+    .optional(),
   /** The container sends its DNS queries to the agent's proxy. */
   usesDnsProxy: z.boolean().optional(),
   /** Present if CNI ADD created the endpoint. It identifies the container and its allocated addresses. */
@@ -193,6 +211,12 @@ export const dockerNameSchema = z.strictObject({
   withoutDns: z.literal(true).optional(),
   /** The container's service of Compose or Swarm, for the commands of other hosts. Lists do not read it. */
   service: z.strictObject({ name: hostNameSchema, project: hostNameSchema.optional() }).optional(),
+  /** The project by which lists can name the container. Version 0.3.0 cannot read this field and the next two. */
+  project: hostNameSchema.optional(),
+  /** The names that only lists match: that of its service, and `tasks.SERVICE`. */
+  otherNames: z.array(hostNameSchema).max(nameLimits.otherNames).optional(),
+  /** The container may be in the groups of its former names (driver/model/policy/renamed.ts). */
+  isRenamed: z.literal(true).optional(),
   /** The names that containers on this network have taken over from dead hosts. The highest round is the latest. */
   takeovers: z
     .array(z.strictObject({ name: hostNameSchema, from: idSchema, round: z.int().min(1) }))

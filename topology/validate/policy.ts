@@ -7,8 +7,10 @@ import type { Condition, Rule, RuleAction } from '../model.ts'
 
 /** Checks a rule's condition and action. @throws TopologyError */
 export function checkRule({ id, condition = {}, action }: Rule): void {
-  const { serverName: _, dnsNames: _names, ...others } = condition
-  checkCondition(`rule ${id}`, id.startsWith('policy:egress:') ? others : condition)
+  const { isEstablished: _established, ...ofIngress } = condition
+  const { serverName: _, dnsNames: _names, ...ofEgress } = ofIngress
+  const ofList = id.startsWith('policy:egress:') ? ofEgress : ofIngress
+  checkCondition(`rule ${id}`, id.startsWith('policy:') ? ofList : condition)
   checkFragments(id, condition, action)
   checkTargets(id, action)
   checkRedirection(id, action)
@@ -20,6 +22,11 @@ export function checkCondition(owner: string, condition: Condition): void {
     throw invalidField(
       owner,
       'condition.serverName: only egress lists can match the server name; use an entry such as NAME:443',
+    )
+  if (condition.isEstablished !== undefined)
+    throw invalidField(
+      owner,
+      'condition.isEstablished: only ingress and egress lists can match it; use condition.flow',
     )
   if (condition.dnsNames !== undefined)
     throw invalidField(

@@ -8,13 +8,19 @@ import { completeGroup, updateMembers } from '../../../topology/address-group.ts
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
 import { groupBy } from '../../../topology/group-by.ts'
 import type { DockerName, Endpoint, Network } from '../../../topology/model.ts'
-import { type ContainerPeer, containerPeerOf, directions } from '../../../topology/policy/entry.ts'
-import { peerGroupId } from '../../../topology/policy/ids.ts'
+import {
+  type ContainerPeer,
+  containerPeerOf,
+  directions,
+  qualifiedNameOf,
+} from '../../../topology/policy/entry.ts'
+import { peerGroupId, renamedGroupId } from '../../../topology/policy/ids.ts'
 import { entriesOf, isLongList } from '../../../topology/policy/list.ts'
+import { groupOfPeer, peerGroupsOf } from '../../../topology/policy/name-scope.ts'
 import { deviceMark, policyMark } from '../../../topology/references.ts'
 import { marked, referrers } from '../../../topology/referrers.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
-import { type NamedVip, namedVipsOn } from '../swarm/service-ids.ts'
+import { type NamedVip, namedVipsOn, stackServiceOf } from '../swarm/service-ids.ts'
 
 /** Returns the networks whose containers the lists on a network can name: those on its bridge and on its router. */
 export function networksAround(reader: Reader, { bridge, router }: Network): readonly Network[] {
@@ -35,7 +41,7 @@ export function isNearPolicy(reader: Reader, network: Network): boolean {
 
 /** Creates the group of a container name with its current members, unless it exists. */
 export function ensurePeerGroup(draft: Draft, network: Network, peer: ContainerPeer): void {
-  const id = peerGroupId(network, peer.name, peer.network)
+  const id = groupOfPeer(network, peer)
   if (draft.get('addressGroup', id) !== undefined) return
   const vips = networksAround(draft, network)
     .flatMap((other) => namedVipsOn(draft, other))
@@ -45,18 +51,22 @@ export function ensurePeerGroup(draft: Draft, network: Network, peer: ContainerP
   draft.put('addressGroup', { id, addresses: [...new Set([...addresses, ...vips])] })
 }
 
-/** Returns the endpoints that a container name in a list on a network matches. */
+/** Returns the endpoints that a resolved name (name-scope.ts) in a list on a network matches. */
 export function membersOfPeer(
   reader: Reader,
   network: Network,
   peer: ContainerPeer,
 ): readonly Endpoint[] {
-  const group = peerGroupId(network, peer.name, peer.network)
-  const isNamed = ({ id }: Endpoint) =>
-    reader.get('dockerName', id)?.names.some((name) => name.toLowerCase() === peer.name)
+  const group = groupOfPeer(network, peer)
+  // This spares most endpoints the hashes of their groups.
+  const mayBeNamed = ({ id }: Endpoint) => {
+    const { names = [], otherNames = [] } = reader.get('dockerName', id) ?? {}
+    const isStart = (name: string) => peer.name.startsWith(name.toLowerCase())
+    return names.some(isStart) || otherNames.some(isStart)
+  }
   return networksAround(reader, network)
     .flatMap(({ id }) => referrers(reader, 'endpoint', 'network', id))
-    .filter((endpoint) => isNamed(endpoint) && groupsOf(reader, endpoint).includes(group))
+    .filter((endpoint) => mayBeNamed(endpoint) && groupsOf(reader, endpoint).includes(group))
 }
 
 /** Stores the names of an endpoint or a network, and updates the groups that depend on them. */
@@ -81,8 +91,11 @@ export function leavePeerGroups(
   gone = addressesOfEndpoint(endpoint),
 ): void {
   // A backup has the members of the groups, but not the names.
-  const isNamed = draft.get('dockerName', endpoint.id) !== undefined
-  const groups = isNamed ? groupsOf(draft, endpoint) : groupsAround(draft, endpoint)
+  const stored = draft.get('dockerName', endpoint.id)
+  const groups =
+    stored === undefined || stored.isRenamed
+      ? groupsAround(draft, endpoint).flatMap((id) => [id, renamedGroupId(id)])
+      : groupsOf(draft, endpoint)
   change(draft, groups, { come: [], gone })
 }
 
@@ -135,17 +148,14 @@ function groupsAround(reader: Reader, endpoint: Endpoint): readonly string[] {
   const own = reader.get('network', endpoint.network)
   const ids = new Set<string>()
   for (const network of own === undefined ? [] : networksAround(reader, own)) {
-    const policies = marked(reader, 'endpoint', policyMark(network.id)).map(
-      (endpoint) => endpoint.policy,
-    )
+    const listing = marked(reader, 'endpoint', policyMark(network.id))
     // Replicas have equal policies.
-    for (const policy of new Map(
-      policies.map((policy) => [JSON.stringify(policy), policy]),
-    ).values())
+    const keyOf = ({ policy, nameScope }: Endpoint) => JSON.stringify([policy, nameScope])
+    for (const { policy, nameScope } of new Map(listing.map((one) => [keyOf(one), one])).values())
       for (const entry of directions.flatMap((direction) => entriesOf(policy, direction))) {
         if (entry.peer.kind === 'dns' && isLongList(policy?.egress)) continue
         const peer = containerPeerOf(entry.peer)
-        if (peer !== undefined) ids.add(peerGroupId(network, peer.name, peer.network))
+        for (const id of peer ? peerGroupsOf({ nameScope }, network, peer) : []) ids.add(id)
       }
   }
   return [...ids]
@@ -185,19 +195,35 @@ function change(
 }
 
 /** Returns the ids of the groups to which an endpoint belongs if they exist. */
-function groupsOf(reader: Reader, endpoint: Endpoint): readonly string[] {
-  const names = reader.get('dockerName', endpoint.id)?.names
-  return names === undefined ? [] : groupsOfNames(reader, endpoint.network, names)
+export function groupsOf(reader: Reader, endpoint: Endpoint): readonly string[] {
+  const stored = reader.get('dockerName', endpoint.id)
+  return stored === undefined ? [] : groupsOfNames(reader, endpoint.network, stored)
 }
 
-function groupsOfVip(reader: Reader, { network, names }: NamedVip): readonly string[] {
-  return groupsOfNames(reader, network, names)
+function groupsOfVip(reader: Reader, vip: NamedVip): readonly string[] {
+  return groupsOfNames(reader, vip.network, {
+    names: vip.names,
+    project: stackServiceOf(vip)?.project,
+  })
 }
 
-function groupsOfNames(reader: Reader, id: string, names: readonly string[]): readonly string[] {
+type Named = Pick<DockerName, 'project' | 'otherNames'> & { readonly names: readonly string[] }
+
+function groupsOfNames(reader: Reader, id: string, named: Named): readonly string[] {
+  const { names, otherNames = [], project } = named
   const network = reader.get('network', id)
   if (network === undefined) return []
   const networkName = network.cni?.name ?? reader.get('dockerName', network.id)?.names[0]
-  const scopes = networkName === undefined ? [undefined] : [undefined, networkName]
-  return scopes.flatMap((scope) => names.map((name) => peerGroupId(network, name, scope)))
+  const plain = [...names, ...otherNames]
+  const all = [
+    ...plain,
+    ...(project ? plain.map((name) => qualifiedNameOf({ name, project })) : []),
+  ]
+  if (networkName === undefined) return all.map((name) => peerGroupId(network, name, undefined))
+  // Docker resolves each name with that of the network appended too.
+  const dotted = plain.map((name) => `${name}.${networkName}`)
+  return [
+    ...[...all, ...dotted].map((name) => peerGroupId(network, name, undefined)),
+    ...all.map((name) => peerGroupId(network, name, networkName)),
+  ]
 }

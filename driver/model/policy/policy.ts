@@ -12,6 +12,7 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../../packet/extract.ts'
+import { completeGroup } from '../../../topology/address-group.ts'
 import { addressOf, hostCidr, isWithin } from '../../../topology/cidr.ts'
 import { groupBy } from '../../../topology/group-by.ts'
 import type { Condition, Endpoint, Network, Port } from '../../../topology/model.ts'
@@ -30,17 +31,18 @@ import {
   listChainId,
   listRuleId,
   openChainId,
-  peerGroupId,
+  renamedGroupId,
 } from '../../../topology/policy/ids.ts'
 import { hasLongList, policyInForce } from '../../../topology/policy/in-force.ts'
 import { entriesOf, hasLists, serviceOf } from '../../../topology/policy/list.ts'
 import { localContainerAddresses } from '../../../topology/policy/local-containers.ts'
 import { checkedPortsOf, checksAll, type Meaning } from '../../../topology/policy/name-check.ts'
+import { peerGroupsOf, resolvePeer } from '../../../topology/policy/name-scope.ts'
 import { hostCidrsOf } from '../../../topology/policy/names.ts'
 import { writtenListsOf } from '../../../topology/policy/stored.ts'
 import { referenceMark, referencesOf } from '../../../topology/references.ts'
 import { referrers } from '../../../topology/referrers.ts'
-import type { Draft } from '../../../topology/store/store.ts'
+import type { Draft, Reader } from '../../../topology/store/store.ts'
 import { ensureHostGroup, ensureInternetChain, type HostAddresses } from './host-peers.ts'
 import { ensurePeerGroup } from './peers.ts'
 import { etherTypes, type Line, numbered, ofDiscovery } from './security-group.ts'
@@ -65,13 +67,14 @@ type Filters = Pick<Port, 'inboundChain' | 'outboundChain'>
 export function putPolicy(draft: Draft, endpoint: Endpoint, addresses: HostAddresses): Filters {
   const network = draft.get('network', endpoint.network)
   if (!hasLists(endpoint.policy) || network === undefined) return {}
+  const plan = { reader: draft, endpoint, network, addresses }
   return {
-    inboundChain: putList(draft, { endpoint, network, addresses, direction: 'egress' }),
-    outboundChain: putList(draft, { endpoint, network, addresses, direction: 'ingress' }),
+    inboundChain: putList(draft, { ...plan, direction: 'egress' }),
+    outboundChain: putList(draft, { ...plan, direction: 'ingress' }),
   }
 }
 
-/** Brings the chains of endpoints up to date after their container has joined or left a network. */
+/** Brings the chains of endpoints up to date after a change of their container's networks or of a name's meaning. */
 export function renewLists(draft: Draft, endpoints: readonly Endpoint[]): void {
   for (const endpoint of endpoints) {
     const port = draft.get('port', endpoint.id)
@@ -86,6 +89,7 @@ export function renewLists(draft: Draft, endpoints: readonly Endpoint[]): void {
 
 /** The inputs of one list's chain. */
 interface ListPlan {
+  readonly reader: Reader
   readonly endpoint: Endpoint
   readonly network: Network
   readonly direction: Direction
@@ -278,7 +282,36 @@ function linesOf(entry: IndexedEntry, plan: ListPlan): readonly Line[] {
       ? ({ kind: 'jump', chain: internetChainId(plan.endpoint.host, plan.direction) } as const)
       : accept
   const peers = names ? [{ dnsNames: { names, isTls: isTls === true } }] : conditionsOf(peer, plan)
-  return peers.flatMap((peer) => services.map((service): Line => [{ ...peer, ...service }, action]))
+  return [
+    ...peers.flatMap((peer) => services.map((service): Line => [{ ...peer, ...service }, action])),
+    ...renamedLines(entry, plan),
+  ]
+}
+
+/** Returns the rules with which the containers that have had a name finish their TCP connections (renamed.ts). */
+function renamedLines(
+  { peer, protocol = 'tcp', ports }: PolicyEntry,
+  plan: ListPlan,
+): readonly Line[] {
+  const { reader, endpoint, network, direction } = plan
+  if (peer.kind !== 'container' || protocol !== 'tcp') return []
+  // A first fragment may end before the flags.
+  const established = {
+    protocol: { is: protoTcp },
+    isEstablished: true,
+    fragments: 'unfragmented',
+  } as const
+  return peerGroupsOf(endpoint, network, peer)
+    .flatMap((id) => reader.get('addressGroup', renamedGroupId(id)) ?? [])
+    .filter((group) => completeGroup(reader, group).addresses.length > 0)
+    .map(({ id }) => [
+      { ...peerIn(direction, id), ...established, ...(ports && { dstPorts: { is: ports } }) },
+      accept,
+    ])
+}
+
+function peerIn(direction: Direction, is: string): Condition {
+  return direction === 'egress' ? { dstGroup: { is } } : { srcGroup: { is } }
 }
 
 /** Returns the conditions of which one matches each address of a peer. */
@@ -286,8 +319,7 @@ function conditionsOf(
   peer: Peer,
   { endpoint, network, direction }: ListPlan,
 ): readonly Condition[] {
-  const group = (is: string) =>
-    direction === 'egress' ? { dstGroup: { is } } : { srcGroup: { is } }
+  const group = (id: string) => peerIn(direction, id)
   switch (peer.kind) {
     case 'any':
     case 'internet':
@@ -297,7 +329,7 @@ function conditionsOf(
     case 'dns':
       return [group(dnsGroupId(peer.name))]
     case 'container':
-      return [group(peerGroupId(network, peer.name, peer.network))]
+      return peerGroupsOf(endpoint, network, peer).map(group)
     case 'local-containers':
       return direction === 'egress'
         ? []
@@ -315,7 +347,8 @@ function conditionsOf(
 
 function ensurePeer(draft: Draft, peer: Peer, plan: ListPlan): void {
   const { endpoint, network, direction, addresses } = plan
-  if (peer.kind === 'container') ensurePeerGroup(draft, network, peer)
+  if (peer.kind === 'container')
+    for (const resolved of resolvePeer(endpoint, peer)) ensurePeerGroup(draft, network, resolved)
   else if (peer.kind === 'host') ensureHostGroup(draft, endpoint.host, addresses)
   else if (peer.kind === 'internet') ensureInternetChain(draft, endpoint.host, direction, addresses)
   else if (peer.kind === 'dns' && draft.get('addressGroup', dnsGroupId(peer.name)) === undefined)
@@ -340,7 +373,8 @@ function releaseChain(draft: Draft, id: string): void {
       else if (target.kind === 'addressGroup') releaseGroup(draft, target.id)
 }
 
-function releaseGroup(draft: Draft, id: string): void {
+/** Deletes a generated address group, unless a rule uses it. */
+export function releaseGroup(draft: Draft, id: string): void {
   if (!isOfPolicy(id)) return
   const holders = [...draft.holders(referenceMark('addressGroup', id))]
   if (holders.some(({ kind }) => kind !== 'groupedAddress')) return

@@ -5,6 +5,7 @@ import { cidrsOverlap, isIpv6, isWithin } from '../../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
 import type { Endpoint, Network } from '../../../topology/model.ts'
 import {
+  type ContainerPeer,
   containerPeerOf,
   type Direction,
   describeLoopback,
@@ -14,7 +15,6 @@ import {
   type PolicyEntry,
   parseEntry,
 } from '../../../topology/policy/entry.ts'
-import { peerGroupId } from '../../../topology/policy/ids.ts'
 import {
   hasLongList,
   isExternal,
@@ -23,12 +23,13 @@ import {
 } from '../../../topology/policy/in-force.ts'
 import { entriesOf } from '../../../topology/policy/list.ts'
 import { checkedPortsOf, checksAll } from '../../../topology/policy/name-check.ts'
+import { peerGroupsOf, resolvePeer } from '../../../topology/policy/name-scope.ts'
 import { patternsMatching } from '../../../topology/policy/names.ts'
 import { isPublic } from '../../../topology/policy/ranges.ts'
 import { referrers } from '../../../topology/referrers.ts'
 import type { Reader } from '../../../topology/store/store.ts'
 import { indexed } from '../../../values/cache.ts'
-import { networksAround } from './peers.ts'
+import { membersOfPeer, networksAround } from './peers.ts'
 import { findPublishedPort } from './published-port.ts'
 
 /** An entry without effect. */
@@ -207,18 +208,19 @@ function reasonOf(peer: Peer, subject: Subject): string | undefined {
     case 'container':
       if (hasMembers(peer, subject)) return undefined
       return peer.network === undefined
-        ? findOnOtherNetwork(peer.name, subject)
+        ? findOnOtherNetwork(peer, subject)
         : findMissingNetwork(peer.network, subject)
     default:
       return undefined
   }
 }
 
-function hasMembers(peer: Peer, { reader, network, aliases }: Subject): boolean {
+function hasMembers(peer: Peer, { reader, endpoint, network, aliases }: Subject): boolean {
   if (peer.kind === 'dns' && aliases !== undefined) return false
   const named = containerPeerOf(peer)
-  const group = named && reader.get('addressGroup', peerGroupId(network, named.name, named.network))
-  return group !== undefined && completeGroup(reader, group).addresses.length > 0
+  return (named ? peerGroupsOf(endpoint, network, named) : [])
+    .flatMap((id) => reader.get('addressGroup', id) ?? [])
+    .some((group) => completeGroup(reader, group).addresses.length > 0)
 }
 
 /** A bridge or router that the user manages may lead to any address. */
@@ -231,18 +233,19 @@ function isVirtual(cidr: string, { reader, network }: Subject): boolean {
 }
 
 /** One list may be used for all networks of a container, so an entry that is also in the right list is no mistake. */
-function findOnOtherNetwork(name: string, subject: Subject): string | undefined {
-  const { reader, others, direction, text, networkName } = subject
-  const hasPeer = ({ id: own, network }: Endpoint) =>
-    referrers(reader, 'endpoint', 'network', network).some(
-      ({ id }) =>
-        id !== own &&
-        reader.get('dockerName', id)?.names.some((candidate) => candidate.toLowerCase() === name),
+function findOnOtherNetwork(peer: ContainerPeer, subject: Subject): string | undefined {
+  const { reader, endpoint, others, direction, text, networkName } = subject
+  const hasPeer = (other: Endpoint) => {
+    const network = reader.get('network', other.network)
+    const members = resolvePeer(endpoint, peer).flatMap((resolved) =>
+      network ? membersOfPeer(reader, network, resolved) : [],
     )
+    return members.some(({ id }) => id !== other.id)
+  }
   if (others.some(({ policy }) => policy?.[direction]?.includes(text))) return undefined
   const right = others.find(hasPeer)
   const where = right && (networkName(right.network) ?? right.network.slice(0, 12))
-  return where && `${name} is on network ${where}; move the entry to the list of that network`
+  return where && `${peer.name} is on network ${where}; move the entry to the list of that network`
 }
 
 function findMissingNetwork(wanted: string, subject: Subject): string | undefined {

@@ -30,6 +30,14 @@ export function namedVipOf(reader: Reader, pool: string): NamedVip | undefined {
   return names && address && network ? { network, address, names } : undefined
 }
 
+/** Returns the stack of a VIP. `docker stack` names a service `STACK_NAME`, and makes `NAME` its last alias. */
+export function stackServiceOf({
+  names: [fullName = '', ...aliases],
+}: NamedVip): { readonly project: string; readonly name: string } | undefined {
+  const name = aliases.findLast((alias) => fullName.endsWith(`_${alias}`))
+  return name === undefined ? undefined : { project: fullName.slice(0, -name.length - 1), name }
+}
+
 /** Returns the named VIPs on a network. */
 export function namedVipsOn(reader: Reader, { id, swarm }: Network): readonly NamedVip[] {
   if (swarm !== true) return []

@@ -112,7 +112,7 @@ test.serial('an entry that admits several projects is reported', async (t) => {
   await eventually(t, () => output('ps NAME', 'shop'), /shop-app-1/)
   t.is(await problems(), '')
   await composeWith(engine, '5', file, '-p', 'store', 'up', '-d')
-  await eventually(t, problems, /"app:5432".* projects shop, store; .* such as shop-app-1/)
+  await eventually(t, problems, /"app:5432".* projects shop, store; .* such as shop\/app:5432/)
   await composeWith(engine, '5', file, '-p', 'store', 'down')
   await eventually(t, problems, '')
 })

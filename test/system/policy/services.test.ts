@@ -3,6 +3,7 @@ import test, { type ExecutionContext } from 'ava'
 import { type ComposeVersion, composeWith } from '../../lab/docker/compose.ts'
 import { engine } from '../../lab/docker/shared-engine.ts'
 import { image } from '../../lab/engine.ts'
+import { eventually } from '../../wait.ts'
 
 type Lists = Readonly<Record<string, string>>
 
@@ -12,7 +13,7 @@ function service(lists: Lists = {}, more: object = {}): object {
     image,
     command: ['sh', '-c', 'echo hello >/www/index.html; exec httpd -f -h /www'],
     stop_signal: 'SIGKILL',
-    dns: '169.254.0.53',
+    dns: 'egress' in lists ? '169.254.0.53' : undefined,
     labels: Object.fromEntries(
       Object.entries(lists).map(([key, list]) => [`org.midonet.${key}`, list]),
     ),
@@ -57,7 +58,7 @@ test.serial(
   async (t) => {
     const compose = project(t, 'shop', {
       app: service({ egress: 'none' }),
-      db: service({ ingress: 'app:80' }, { dns: [] }),
+      db: service({ ingress: 'app:80' }),
     })
     await compose('up', '-d', '--scale', 'app=2')
     await engine.mustDocker('stop', 'shop-app-2')
@@ -81,3 +82,153 @@ test.serial(
     t.notRegex((await engine.midonet('status')).stdout, /labels of its containers/)
   },
 )
+
+/** Creates a network that several projects share. It outlives them. */
+async function sharedNetwork(name: string): Promise<object> {
+  await engine.mustDocker('network', 'create', '-d', 'midonet', name)
+  return { external: true, name }
+}
+
+for (const version of ['1.29', '2.26', '5'] as const)
+  test.serial(`a name means the service of the own project with Compose ${version}`, async (t) => {
+    const name = `shared${version.replace('.', '')}`
+    const settings = { version, network: await sharedNetwork(name) }
+    const named = (container: string, lists?: Lists) =>
+      service(lists, { container_name: container })
+    const shop = project(
+      t,
+      // The agent remembers the services of each project.
+      `shop-${name}`,
+      {
+        app: named('own'),
+        db: named('server', { ingress: 'app:80 job:80 proxy:80 store/cron:80' }),
+        job: service({}, { profiles: ['rare'] }),
+        cron: named('own-cron'),
+      },
+      settings,
+    )
+    const store = project(
+      t,
+      'store',
+      { app: named('namesake'), proxy: named('proxy1'), cron: named('cron1'), job: named('job1') },
+      settings,
+    )
+    await store('up', '-d')
+    await shop('up', '-d')
+    const clients = ['own', 'namesake', 'proxy1', 'cron1', 'own-cron']
+    const reached = () => Promise.all(clients.map((client) => fetches(client, 'server')))
+    t.deepEqual(await reached(), [true, false, true, true, false])
+    t.true(await fetches('job1', 'server'), 'the project has not had this service yet')
+    for (const client of ['app', 'job'])
+      t.regex(await shop('run', '--rm', '-T', client, ...fetching('server')), /hello/)
+    await shop('rm', '-sf', 'app')
+    await engine.stopAgent()
+    await engine.startAgent()
+    await shop('up', '-d', '--force-recreate', 'db')
+    t.deepEqual(
+      await Promise.all(['namesake', 'job1', 'proxy1'].map((client) => fetches(client, 'server'))),
+      [false, false, true],
+    )
+    t.regex(
+      (await engine.midonet('policy', 'show', 'server')).stdout,
+      /app:80 +no running container of project shop/,
+    )
+    t.deepEqual((await engine.status()).problems, [])
+  })
+
+test.serial(
+  'a hook is its service, but a container with the labels of its image is not',
+  async (t) => {
+    const hook = { pre_start: [{ command: fetching('db') }], depends_on: ['db'] }
+    const compose = project(t, 'shop', {
+      app: service({}, hook),
+      db: service({ ingress: 'app:80' }),
+    })
+    await compose('up', '-d')
+    await engine.mustDocker('commit', 'shop-app-1', 'copy')
+    await engine.mustDocker(
+      'commit',
+      '-c',
+      'LABEL com.docker.compose.hook=pre_start',
+      'shop-app-1',
+      'hooked',
+    )
+    for (const forged of ['copy', 'hooked']) {
+      const { stdout, stderr } = await engine.docker(
+        'run',
+        '--rm',
+        '--network',
+        'shop_default',
+        forged,
+        'sh',
+        '-c',
+        `echo started; ${fetching('db').join(' ')}`,
+      )
+      t.is(stdout.trim(), 'started', stderr)
+    }
+  },
+)
+
+test.serial('the other names that Docker resolves match too', async (t) => {
+  const compose = project(t, 'shop', {
+    db: service(),
+    cache: service(),
+    linked: service({ egress: 'database:80' }, { links: ['db:database'] }),
+    unlinked: service({ egress: 'database:80' }),
+    dotted: service({ egress: 'db.shop_default:80' }),
+  })
+  await compose('up', '-d')
+  t.true(await fetches('shop-linked-1', 'database'))
+  t.true(await fetches('shop-dotted-1', 'db.shop_default'))
+  t.false(await fetches('shop-unlinked-1', 'db'))
+  for (const client of ['shop-linked-1', 'shop-dotted-1']) t.false(await fetches(client, 'cache'))
+})
+
+for (const renamed of ['server', 'client'] as const)
+  test.serial(`a renamed ${renamed} finishes its connections, and gets no new ones`, async (t) => {
+    const network = `${renamed}-net`
+    await sharedNetwork(network)
+    t.teardown(() => engine.docker('rm', '-f', 'server', 'client', 'former'))
+    await engine.sleeper('server', network, '--label', 'org.midonet.ingress=client:80-81')
+    await engine.sleeper(
+      'client',
+      network,
+      '--dns',
+      '169.254.0.53',
+      '--label',
+      'org.midonet.egress=server:80-81',
+    )
+    const address = await engine.address('server', network)
+    await engine.mustDocker(
+      'exec',
+      '-d',
+      'server',
+      'sh',
+      '-c',
+      'echo hello >/www/index.html; httpd -h /www; nc -l -p 81 -e cat',
+    )
+    await eventually(t, () => fetches('client', address), true)
+    const count = 'i=0; while sleep 0.1; do i=$((i+1)); echo $i; done'
+    await engine.mustDocker(
+      'exec',
+      '-d',
+      'client',
+      'sh',
+      '-c',
+      `(${count}) | nc ${address} 81 >/www/echoed`,
+    )
+    const echoed = async (name: string) =>
+      Number((await engine.docker('exec', name, 'tail', '-n1', '/www/echoed')).stdout)
+    await eventually(t, async () => (await echoed('client')) > 0, true)
+    await engine.mustDocker('rename', renamed, 'former')
+    const client = renamed === 'client' ? 'former' : 'client'
+    await eventually(t, () => fetches(client, address), false)
+    const before = await echoed(client)
+    await eventually(t, async () => (await echoed(client)) > before + 10, true)
+    await engine.mustDocker('rm', '-f', 'former')
+    const members = async () =>
+      (await engine.objects('addressGroup'))
+        .filter(({ id }) => `${id}`.endsWith('-renamed'))
+        .flatMap(({ addresses }) => addresses)
+    await eventually(t, async () => `${await members()}`, '')
+  })

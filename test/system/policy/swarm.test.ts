@@ -134,11 +134,12 @@ test.serial(
     const stack = {
       version: '3.8',
       services: {
-        ...service('db', 'm1', lists('app:80 proxy:80', 'none'), {
+        ...service('db', 'm1', lists('app:80 proxy:80 shop/scraper:80', 'none'), {
           networks: ['default', 'shared'],
         }),
         ...service('proxy', 'm1', {}, { networks: ['shared'] }),
         ...service('app', 'm1', lists('none', 'db:80')),
+        ...service('scraper', 'm1', lists('none', 'tasks.db:80')),
         ...service('other', 'm1', {}, { deploy: { labels: { 'org.midonet.observe': 'true' } } }),
       },
       networks: { default: { driver: pluginName }, shared: { external: true } },
@@ -146,14 +147,16 @@ test.serial(
     const deploy = 'printf %s "$0" | docker stack deploy --resolve-image never -c - shop'
     const { code, stderr } = await swarm.leader.run('sh', '-c', deploy, JSON.stringify(stack))
     t.is(code, 0, stderr)
-    for (const name of ['db', 'app', 'proxy', 'other']) await swarm.converged(`shop_${name}`)
-    const get = async (from: string) => {
+    for (const name of ['db', 'app', 'scraper', 'proxy', 'other'])
+      await swarm.converged(`shop_${name}`)
+    const get = async (from: string, to = 'db') => {
       const id = await swarm.leader.mustDocker('ps', '-q', '-f', `name=shop_${from}`)
-      const script = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 2 db 80 | tail -n 1`
+      const script = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 2 ${to} 80 | tail -n 1`
       return (await swarm.leader.exec(id, 'sh', '-c', script)).stdout.trim()
     }
     await eventually(t, () => get('app'), 'db')
     await eventually(t, () => get('proxy'), 'db')
+    await eventually(t, () => get('scraper', 'tasks.db'), 'db')
     t.is(await get('other'), '')
     const { stdout } = await swarm.leader.midonet('inspect', 'shop_db')
     t.regex(stdout, /^Service shop_db on 2 networks.*Pool shop_db.*Pool shop_db/s)
