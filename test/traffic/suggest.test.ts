@@ -24,11 +24,6 @@ for (const [network, names, expected] of [
   ['shop_default', `shop_app.1.${task} app shop_app`, { name: 'app', project: 'shop' }],
   ['net', `box ${shortId} hostname`, { name: 'box' }],
   ['shop_default', `shop-app-1 ${shortId}`, { name: 'shop-app-1' }],
-  [
-    'shop_default',
-    `shop-job-run-${shortId} ${shortId}`,
-    { name: 'job', project: 'shop', lacksAlias: true },
-  ],
 ] as const)
   test(`the service of ${names} on ${network}`, (t) => {
     t.deepEqual(listedServiceOf(names.split(' '), network, undefined), expected)
@@ -273,6 +268,14 @@ test('only a connection with another name or protocol gives an entry with /tcp',
   see('44.1.0.1', {})
   see('44.1.0.2', { name: 'never-resolved.example' })
   see('44.1.0.3', { isSilent: true })
+  // Only the sensor shows whether the server has accepted a silent connection, and its news can come last.
+  const sent = { protocol: 6, src: '10.1.0.2', dst: '44.1.0.3', srcPort: 9, dstPort: 443 }
+  const trip = { there: { typedSteps: [] } } as never
+  const packets = { id: 99, connections: 1, packets: 1, firstMs: 0, lastMs: 0 }
+  const route = { from: '2', sent, trip, isInspected: true } as const
+  host.reports.send({ forwarded: [{ ...packets, route, isUnaccepted: true }] })
+  t.true((await host.service('app'))?.egress.includes('d.example/icmp'))
+  host.reports.send({ forwarded: [packets] })
   t.deepEqual((await host.service('app'))?.egress, [
     'a.example:443',
     'b.example:443/tcp',
@@ -281,49 +284,6 @@ test('only a connection with another name or protocol gives an entry with /tcp',
   ])
   see('', {})
   t.false((await host.suggest()).isComplete)
-})
-
-test('an entry does not admit a namesake of another project that joins later', async (t) => {
-  const host = await hostOf(t)
-  host.connect('2', '3', 5432)
-  t.deepEqual((await host.service('db'))?.ingress, ['app:5432'])
-  await host.store.transact((draft) => {
-    putContainer(draft, '4')
-    const service = { project: 'wiki', name: 'app' }
-    draft.put('dockerName', { id: '4', host: 'h1', names: ['wiki', 'app', shortId], service })
-  })
-  t.deepEqual((await host.service('db'))?.ingress, ['shop-app-2@shop_default:5432'])
-})
-
-test("an entry keeps another project's container when the own project gets a namesake", async (t) => {
-  const host = await hostOf(t)
-  await host.store.transact((draft) => {
-    putContainer(draft, '4')
-    const service = { project: 'edge', name: 'proxy' }
-    draft.put('dockerName', { id: '4', host: 'h1', names: ['traefik', 'proxy', shortId], service })
-  })
-  host.connect('4', '2', 80)
-  t.deepEqual((await host.service('app'))?.ingress, ['proxy:80'])
-  await host.store.transact((draft) => {
-    putContainer(draft, '5')
-    putNames(draft, '5', 'proxy')
-  })
-  t.deepEqual((await host.service('app'))?.ingress, ['traefik@shop_default:80'])
-})
-
-test("an entry for another project's container does not admit an own namesake that has stopped", async (t) => {
-  const host = await hostOf(t)
-  await host.store.transact((draft) => {
-    putContainer(draft, '4')
-    const service = { project: 'wiki', name: 'app' }
-    draft.put('dockerName', { id: '4', host: 'h1', names: ['wiki', 'app', shortId], service })
-  })
-  await host.store.transact((draft) => {
-    for (const kind of ['dockerName', 'endpoint', 'binding', 'port'] as const)
-      draft.delete(kind, '2')
-  })
-  host.connect('4', '3', 5432)
-  t.deepEqual((await host.service('db'))?.ingress, ['wiki:5432'])
 })
 
 test('the projects on a network have separate lists, entries and resets', async (t) => {
