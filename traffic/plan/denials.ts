@@ -5,7 +5,7 @@ import { namedVipsOn } from '../../driver/model/swarm/service-ids.ts'
 import { findOtherServer } from '../../policy/decision.ts'
 import { addressOf, hostCidr, isWithin } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
-import type { Network } from '../../topology/model.ts'
+import type { Endpoint, Network } from '../../topology/model.ts'
 import {
   type Direction,
   formatEntry,
@@ -94,7 +94,7 @@ function findLack(
   // A container chooses the name of a lookup, which must not pass for that of a service.
   const server = () =>
     line.protocol === 'dns' ? undefined : endOf(services, line.to, line.dst, line.toContainer)
-  const own = direction === 'egress' ? client() : server()
+  const own = direction === 'egress' ? client() : (server() ?? findHidden(services, line))
   if (own === undefined) return 'unknown'
   const { service: owner, attachment } = own
   const policy = (attachment?.lists ?? owner.lists)?.policy
@@ -155,6 +155,28 @@ function endOf(
   return { service, container: name, attachment: former }
 }
 
+/** Finds the server behind a published port or a VIP of Swarm. A request that its client's list denies never gets there. */
+function findHidden(services: Services, line: Line): Other | undefined {
+  const { store, hostId } = services.sources
+  const { dst, port, protocol, ingressEntry } = line
+  const vip = findVip(services, dst)
+  const host = endOf(services, line.from, line.src, line.fromContainer)?.service.host ?? hostId
+  const isServer = ({ id, network, publications, host: own }: Endpoint) =>
+    vip === undefined
+      ? own === host &&
+        publications.some(
+          (one) => one.hostPort === port && one.protocol === protocol && isAt(one.hostAddress, dst),
+        )
+      : network === vip.network.id && store.get('dockerName', id)?.names.includes(vip.name)
+  const endpoint = (vip ?? ingressEntry) && store.list('endpoint').find(isServer)
+  const service = endpoint && services.ofEndpoint(endpoint.id)
+  return service ? { service } : undefined
+}
+
+function isAt(bound: string, address: string): boolean {
+  return ['', '0.0.0.0', '::', address].includes(bound)
+}
+
 function hasAddress({ subnets, subnets6 }: Network, address: string): boolean {
   return [...subnets, ...subnets6].some(({ subnet }) => isWithin(address, subnet))
 }
@@ -200,16 +222,20 @@ function connectionNeeds(services: Services, lack: Lack): readonly Need[] {
   return entries.map((entry) => ({ ...need, entry }))
 }
 
-/** Names the VIP of a Swarm service. */
-function nameVip({ sources }: Services, owner: Service, address: string): Neighbor | undefined {
-  const { store, names } = sources
+function findVip({ sources: { store } }: Services, address: string) {
   for (const network of store.list('network')) {
     const name = namedVipsOn(store, network).find((vip) => vip.address === address)?.names[0]
-    if (name === undefined) continue
-    const needsNetwork = owner.attachments.every((own) => own.network.bridge !== network.bridge)
-    return { name, network: names.get(network.id) ?? '', needsNetwork }
+    if (name !== undefined) return { name, network }
   }
   return undefined
+}
+
+/** Names the VIP of a Swarm service. */
+function nameVip(services: Services, owner: Service, address: string): Neighbor | undefined {
+  const { name, network } = findVip(services, address) ?? {}
+  if (name === undefined || network === undefined) return undefined
+  const needsNetwork = owner.attachments.every((own) => own.network.bridge !== network.bridge)
+  return { name, network: services.sources.names.get(network.id) ?? '', needsNetwork }
 }
 
 /** An entry that a list lacks, with all lines that need it. */

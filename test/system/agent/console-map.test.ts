@@ -195,15 +195,18 @@ for (const width of [1440, 390])
       'All lists',
     ])
     t.regex(
-      await page.getByRole('table').innerText(),
+      await page.getByRole('table', { name: 'Unused entries' }).innerText(),
       /store-currency\s+egress\s+rates.example.org:443\s*$/,
     )
     await picture(page, `policies-${width}`)
+    const copied = () => page.evaluate<string>('navigator.clipboard.readText()')
     await page.getByRole('button', { name: 'ads → postgres' }).click()
+    await eventually(t, copied, 'midonet allow -p store ads postgres:5432')
+    await page.getByRole('button', { name: 'the labels of store' }).click()
     await eventually(
       t,
-      () => page.evaluate<string>('navigator.clipboard.readText()'),
-      /^ {2}ads:\n {4}labels:\n.*egress: "postgres:5432"\n {2}postgres:\n {4}labels:\n.*ingress: "catalog:5432 .* ads:5432"\n$/,
+      copied,
+      /^ {2}ads:\n {4}labels:\n.*egress: "postgres:5432 telemetry.vendor.io:443"\n {2}frontend:\n.*\n.* postgres:5432"\n {2}postgres:\n {4}labels:\n.*ingress: "catalog:5432 .* ads:5432 frontend:5432"\n$/,
     )
     await assertAccessible(t, page)
   })

@@ -92,13 +92,23 @@ test.serial('the map has a box for each domain', async (t) => {
 })
 
 test.serial(
-  'the policy page counts the use of each entry, and writes the line that allows a denial',
+  'the policy page has the use of each entry, and writes the line that allows a denial',
   async (t) => {
     await open('policies?filter=example.com')
-    await shows(t, /app → api.example.com, tcp 81\s+✕ denied.*api.example.com:80 \(\d+ packets?\)/s)
+    await shows(
+      t,
+      /app → api.example.com, tcp 81\s+✕ denied.*api.example.com:80 \(used \d+ \w+ ago\)/s,
+    )
+    await shows(
+      t,
+      /egress: "db api.example.com:80 api.example.com:81 secret.example.com:443 x+\./,
+      'pre',
+    )
+    await page.getByRole('checkbox', { name: 'secret.example.com' }).uncheck()
+    await page.getByRole('checkbox', { name: longName }).uncheck()
     await shows(t, /org.midonet.egress: "db api.example.com:80 api.example.com:81"$/m, 'pre')
     await open('policies')
-    await shows(t, /Observed applications\s+Network shop.*org.midonet.ingress: app:80/s)
+    await shows(t, /Observed applications\s+Network shop.*org.midonet.ingress: app:81 app:80/s)
   },
 )
 
@@ -113,11 +123,41 @@ test.serial('the policy page has the denials of both lists and of a TLS server n
   const hello = 'timeout 10 openssl s_client -connect 44.1.0.1:443 -servername other.example.net'
   await engine.run('nsenter', '-t', await engine.pidOf('front'), '-n', ...hello.split(' '))
   await open('policies?filter=front')
-  await shows(t, /egress: "api.example.com:443 other.example.net:443"/)
-  await shows(t, /denied by both lists.*443 vault:8200"\s+vault:.*ingress: "front:8200"/s)
+  await shows(
+    t,
+    /denied by both lists.*egress: "api.example.com:443 other.example.net:443 vault:8200"/s,
+  )
+  await shows(t, /needs the lines of front.*vault:\s+labels:\s+org.midonet.ingress: "front:8200"/s)
   await engine.exec('front', 'timeout', '5', 'wget', '-qO-', 'http://api.example.com:443/')
-  await shows(t, /egress: "api.example.com:443\/tcp"/)
+  await shows(
+    t,
+    /443\/tcp ends the TLS server name check.*egress: "api.example.com:443 api.example.com:443\/tcp /s,
+  )
 })
+
+test.serial(
+  'a lookup uses its entry, a fixed denial goes, and a killed agent leaves a gap',
+  async (t) => {
+    const mailer = async (egress: string) => {
+      await engine.docker('rm', '-f', 'mailer')
+      await engine.sleeper('mailer', withPolicy('shop', { egress }), ...proxyDns)
+      await engine.exec('mailer', 'nslookup', '-type=a', 'api.example.com')
+    }
+    await mailer('idle.example.com:25')
+    await open('policies?filter=mailer')
+    await shows(t, /1 denial\n.*mailer → api.example.com, lookup/s)
+    await mailer('idle.example.com:25 api.example.com/icmp')
+    await shows(t, /No denials.*mailer\s+egress\s+idle.example.com:25\n/s)
+    await engine.stopAgent('KILL')
+    await engine.startAgent()
+    url = new URL((await engine.midonet('console', '--no-open', '--port', url.port)).stdout)
+    await page.goto(url.href)
+    await page.reload()
+    await open('policies?filter=mailer')
+    await shows(t, /has a gap in the last hour.*api.example.com\/icmp \(used /s)
+    t.is(await page.getByRole('table', { name: 'Unused entries' }).count(), 0)
+  },
+)
 
 test.serial('no page shows a generated object, and a long name fits a narrow window', async (t) => {
   await page.evaluate(axe.source)

@@ -1,4 +1,5 @@
 /** The planner on a real engine. The host's resolver is a mock, and the outside has the addresses that it returns. */
+import { once } from 'node:events'
 import test from 'ava'
 import type { Plan, PlanRequest } from '../../../api/plan.ts'
 import { fixture } from '../../fixture.ts'
@@ -22,15 +23,23 @@ const start = fixture(async () => {
   engine = await Engine.start([], {}, (engine) => setResolvers(engine, '127.0.0.53'))
   await upstream.listen('127.0.0.53', 53, hostNamespaceOf(engine))
   await engine.outside('ip', 'address', 'add', '44.1.0.0/16', 'dev', 'lo')
+  const script = `require('net').createServer((socket) => socket.destroy()).listen(80, () => console.log('up'))`
+  const server = engine.spawn('ip', 'netns', 'exec', 'outside', process.execPath, '-e', script)
+  await once(server.stdout ?? server, 'data')
   for (const network of ['shop_default', 'edge'])
     await engine.mustDocker('network', 'create', '-d', 'midonet', network)
 })
+
+const source = {
+  'project.working_dir': '/srv',
+  'project.config_files': '/srv/compose.yaml,/srv/docker-compose.override.yml,/srv/observe.yaml',
+}
 
 /** Returns the options with which Compose would create a container of a service. */
 function asService(path: string, network: string, policy: Readonly<Record<string, string>>) {
   const [project, service = ''] = path.split('/')
   const labels = [
-    ...Object.entries({ project, service, 'config-hash': 'hash' }).map(
+    ...Object.entries({ project, service, 'config-hash': 'hash', ...source }).map(
       ([key, value]) => `com.docker.compose.${key}=${value}`,
     ),
     ...Object.entries(policy).map(([key, value]) => `org.midonet.${key}=${value}`),
@@ -111,6 +120,10 @@ test.serial(
     const denied = ['backup egress db:80', 'backup egress smtp.example.com']
     await eventually(t, () => denialsOf('shop'), denied)
 
+    t.deepEqual((await engine.status()).notes, [
+      'shop has 2 new denials; run: midonet allow -p shop',
+    ])
+
     // Only the history outlives the agent.
     await engine.stopAgent()
     await engine.startAgent()
@@ -134,6 +147,7 @@ test.serial(
     await up('shop/db', 'shop_default', { ingress: 'app:80 backup:80' })
     t.is(await backup('db:80 *.example.com:587'), 0)
     t.deepEqual(await denialsOf('shop'), [])
+    t.is((await engine.status()).notes, undefined)
   },
 )
 
@@ -145,7 +159,7 @@ test.serial(
     const ports = ['-p', '2222:22', '-p', '127.0.0.1:9090:90']
     await up('forge/web', 'edge', { observe: 'true' }, ...ports)
     t.false(await reaches('front-proxy-1', 'web:80'))
-    await reaches('forge-web-1', 'api.example.com:80')
+    t.true(await reaches('forge-web-1', 'api.example.com:80'))
     const observed = await plan({ project: 'forge', observed: true })
     t.deepEqual(listsOf(observed), {
       'forge/web': ['any:22 host:90 proxy@edge:80', 'api.example.com:80'],
@@ -156,6 +170,16 @@ test.serial(
         'Port 22 had no client. It stays open, because you publish it.',
         'The egress list of proxy denies it. Run: midonet allow -p front proxy web@edge:80',
       ],
+    )
+    const { stdout: status } = await engine.midonet('status')
+    t.regex(
+      status,
+      /no problems\nNOTE front has 1 new denial; .*\nNOTE forge is observed since 20.*: midonet enforce -p forge\n/,
+    )
+    const { stdout: suggestion } = await engine.midonet('policy', 'suggest', 'forge')
+    t.regex(
+      suggestion,
+      /enforce -p forge\n# Or merge this text into \/srv\/docker-compose.override.yml,.*ingress: any:22 host:90 /s,
     )
     const allow = [{ service: 'proxy', direction: 'egress', entry: 'web@edge:80' }] as const
     await up('forge/web', 'edge', { ingress: 'none' })

@@ -150,7 +150,7 @@ test.serial(
         'any@store_back:80 api.example.com:80 44.1.0.9:80 readiness-probe.example.com/icmp',
       ],
       job: ['none', 'app:80 batch.example.com:80'],
-      proxy: ['internet:80', 'app:80 app:81'],
+      proxy: ['any:80', 'app:80 app:81'],
     })
     t.deepEqual(await listsOf('store_back'), {
       any: ['app@store_front:80 no/icmp', 'none'],
@@ -257,7 +257,10 @@ networks: { front: *network, back: *network }`
 
   await compose('blog', false, 'up -d')
   for (const command of ['suggest', 'reset']) {
-    t.regex(await error(command, 'blog'), /no container on blog_back has run in observe mode; run midonet observe/)
+    t.regex(
+      await error(command, 'blog'),
+      /no container on blog_back has run in observe mode; run midonet observe/,
+    )
     t.regex(await error(command, 'site'), /site is a service; specify a network: blog_front\n/)
     t.regex(await error(command, 'blog-cache-1'), /is a container; specify a network: blog_back\n/)
   }
