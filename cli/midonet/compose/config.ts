@@ -145,6 +145,15 @@ export function findUnintended(
 ): string | undefined {
   if (isDeepStrictEqual(a, b) || changeable.some((pattern) => pattern.test(path.join('\n'))))
     return undefined
+  // Compose 1 sorts the lists of a service that an override mentions, and quotes their numbers.
+  const sorted = (list: readonly unknown[]) =>
+    [
+      ...new Set(
+        list.map((item) => (typeof item === 'object' ? JSON.stringify(item) : String(item))),
+      ),
+    ].sort()
+  if (Array.isArray(a) && Array.isArray(b) && isDeepStrictEqual(sorted(a), sorted(b)))
+    return undefined
   // Compose omits an empty mapping.
   const isMapping = (value: unknown) =>
     value === undefined || (typeof value === 'object' && !Array.isArray(value))

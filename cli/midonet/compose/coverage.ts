@@ -53,6 +53,10 @@ export function coverageOf(project: Project, open: readonly string[]): Coverage 
   const services = new Map<string, readonly UsedNetwork[]>()
   const intents: Intent[] = []
   const notes = Object.keys(config.jobs ?? {}).map((job) => `The job ${job} gets no policy.`)
+  if (project.unreadProfiles.length > 0)
+    notes.push(
+      `Compose cannot read these profiles, so their services get no policy: ${project.unreadProfiles.join(' ')}`,
+    )
   for (const [name, service] of Object.entries(config.services)) {
     const own = networks.filter(({ key }) => networkKeysOf(service).includes(key))
     const listed = readUnfiltered(labelOf(service, unfilteredLabel))

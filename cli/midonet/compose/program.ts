@@ -22,6 +22,12 @@ export interface Files {
 /** The hashes of services by their names. */
 export type Hashes = ReadonlyMap<string, string>
 
+/** A project, once its name is known, and the profiles that are read. By default, those are all. */
+interface Selection {
+  readonly project?: string | undefined
+  readonly profiles?: readonly string[]
+}
+
 interface RunOptions {
   readonly cwd?: string
   readonly input?: string
@@ -34,16 +40,14 @@ const quotedLines = 6
 
 /** Compose, for one project. All methods throw a CommandError. */
 export class Compose {
-  /** The name of the program. */
-  readonly words: readonly string[]
+  readonly #words: readonly string[]
   readonly #version: string
-  /** The option that names the project, once that is known. */
-  readonly #project: readonly string[]
+  readonly #selection: Selection
 
-  private constructor(words: readonly string[], version: string, project: readonly string[] = []) {
-    this.words = words
+  private constructor(words: readonly string[], version: string, selection: Selection = {}) {
+    this.#words = words
     this.#version = version
-    this.#project = project
+    this.#selection = selection
   }
 
   /** Finds Compose. A host may have both generations, which name containers differently. */
@@ -71,32 +75,37 @@ export class Compose {
     return this.#version.localeCompare('2.24.4', 'en', { numeric: true }) >= 0
   }
 
-  forProject(name: string): Compose {
-    return new Compose(this.words, this.#version, ['-p', name])
+  with(selection: Selection): Compose {
+    return new Compose(this.#words, this.#version, { ...this.#selection, ...selection })
+  }
+
+  /** Lists the services or the profiles of some files. That needs none of their environment files. */
+  async namesOf(files: Files, kind: 'services' | 'profiles'): Promise<readonly string[]> {
+    return (await this.run(files, [...this.#profiles, 'config', `--${kind}`])).match(/\S+/g) ?? []
   }
 
   /** Returns the command that the user must type for some files, without the subcommand. */
   commandFor(list: FileList, options: readonly string[]): string {
     const isHere = list.directory === process.cwd()
-    const words = [...this.words, ...options, ...optionsOf(list, !isHere, shown)]
+    const words = [...this.#words, ...options, ...optionsOf(list, !isHere, shown)]
     return shellLine(words)
   }
 
-  /** Returns the merged configuration, with the services of all profiles. */
+  /** Returns the merged configuration, with the services of the selected profiles. */
   async config(files: Files): Promise<Config> {
     if (this.isFirstGeneration)
       return {
         services: {},
         ...parse(await this.run(files, ['config']), { ...yamlOptions, maxAliasCount: -1 }),
       }
-    const words = [...this.#allProfiles, 'config', '--format', 'json']
+    const words = [...this.#profiles, 'config', '--format', 'json']
     return { services: {}, ...JSON.parse(await this.run(files, words)) }
   }
 
   /** Returns the hashes of some services. */
   async hashes(files: Files, services: readonly string[]): Promise<Hashes> {
     return hashesIn(
-      await this.run(files, [...this.#allProfiles, 'config', '--hash', services.join(',')]),
+      await this.run(files, [...this.#profiles, 'config', '--hash', services.join(',')]),
     )
   }
 
@@ -109,7 +118,7 @@ export class Compose {
     const words = ['config', '--no-normalize', '--no-consistency', '--hash', services.join(',')]
     const files = { list: { ...list, source: 'typed', paths: ['-'] } } as const
     return hashesIn(
-      await this.run(files, [...this.#allProfiles, ...words], { input: JSON.stringify(config) }),
+      await this.run(files, [...this.#profiles, ...words], { input: JSON.stringify(config) }),
     )
   }
 
@@ -127,7 +136,8 @@ export class Compose {
       for (const [path, draft] of drafts) writeDraft(draft, texts.get(path) ?? '')
       // Without options, Compose also shows that it finds the files by itself.
       const chosen = optionsOf({ ...list, paths }, texts.size > 0, String)
-      const all = [...this.words, ...this.#project, ...chosen, ...words]
+      const { project } = this.#selection
+      const all = [...this.#words, ...(project ? ['-p', project] : []), ...chosen, ...words]
       const { code, stdout, stderr } = await run(all, { ...options, cwd: list.directory })
       if (code === 0) return stdout
       const reason = [...drafts].reduce(
@@ -141,8 +151,9 @@ export class Compose {
   }
 
   /** Compose 1 shows the services of all profiles anyway. */
-  get #allProfiles(): readonly string[] {
-    return this.isFirstGeneration ? [] : ['--profile', '*']
+  get #profiles(): readonly string[] {
+    const { profiles = ['*'] } = this.#selection
+    return this.isFirstGeneration ? [] : profiles.flatMap((profile) => ['--profile', profile])
   }
 }
 

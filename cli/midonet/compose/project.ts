@@ -34,6 +34,8 @@ export interface Project {
   /** The files that differ from those, because they no longer have the blocks of `goneServices`. */
   readonly texts: Texts
   readonly goneServices: readonly string[]
+  /** The profiles that Compose cannot read, such as one that lacks its environment file. `config` omits them. */
+  readonly unreadProfiles: readonly string[]
   readonly config: Config
   /** The containers of its services, the newest first. */
   readonly containers: readonly Listed[]
@@ -56,7 +58,7 @@ export async function openProject(options: ProjectOptions): Promise<Project> {
   const program = await Compose.find(newest?.Labels[labelKeys.version])
   const known = newest?.Labels[labelKeys.project] ?? named
   const stored = new Map(list.paths.map((path) => [path, readText(path)]))
-  const loaded = await load(known === undefined ? program : program.forProject(known), list, stored)
+  const loaded = await load(program.with({ project: known }), list, stored)
   const usual = defaultName(list)
   const name = known ?? loaded.config.name ?? usual
   const own = all.filter((one) => isReplica(one) && one.Labels[labelKeys.project] === name)
@@ -70,7 +72,7 @@ export async function openProject(options: ProjectOptions): Promise<Project> {
     ...loaded,
     name,
     docker,
-    compose: program.forProject(name),
+    compose: loaded.compose.with({ project: name }),
     list,
     stored,
     containers: own.filter((one) => Object.hasOwn(loaded.config.services, serviceOf(one))),
@@ -136,30 +138,42 @@ function defaultName(list: FileList): string {
     .replace(/^[_-]+/, '')
 }
 
+type Loaded = Pick<Project, 'compose' | 'config' | 'texts' | 'goneServices' | 'unreadProfiles'>
+
+/** Reads all of a project, or else the part that Compose accepts. */
+async function load(compose: Compose, list: FileList, stored: Texts): Promise<Loaded> {
+  const read = (reader: Compose, files: Files) =>
+    reader.config(files).catch((error) => {
+      if (!(error instanceof CommandError)) throw error
+    })
+  const config = await read(compose, { list })
+  if (config) return { compose, config, texts: new Map(), goneServices: [], unreadProfiles: [] }
+  const { texts, goneServices } = await withoutGone(compose, list, stored)
+  const all = await compose.namesOf({ list, texts }, 'profiles')
+  const each = await Promise.all(
+    all.map((profile) => read(compose.with({ profiles: [profile] }), { list, texts })),
+  )
+  const unreadProfiles = all.filter((_, at) => !each[at])
+  const partial = compose.with({ profiles: all.filter((_, at) => each[at]) })
+  return {
+    compose: partial,
+    config: await partial.config({ list, texts }),
+    texts,
+    goneServices,
+    unreadProfiles,
+  }
+}
+
 /** Compose rejects a project whose override still has the lists of a service that an update has removed. */
-async function load(compose: Compose, list: FileList, stored: Texts) {
-  try {
-    return {
-      config: await compose.config({ list }),
-      texts: new Map<string, string>(),
-      goneServices: [],
-    }
-  } catch (error) {
-    const added = [...stored].map(([path, text = '']) => ({
-      path,
-      text,
-      names: addedServices(text),
-    }))
-    if (added.every(({ names }) => names.length === 0)) throw error
-    const { services } = await compose.config(unmarkedFiles({ list, stored }))
-    const goneServices = added.flatMap(({ names }) =>
-      names.filter((name) => !Object.hasOwn(services, name)),
-    )
-    const texts = new Map(
-      added
-        .filter(({ names }) => names.some((name) => goneServices.includes(name)))
-        .map(({ path, text }) => [path, withoutServices(text, goneServices)]),
-    )
-    return { config: await compose.config({ list, texts }), texts, goneServices }
+async function withoutGone(compose: Compose, list: FileList, stored: Texts) {
+  const added = [...stored].map(([path, text = '']) => ({ path, text, names: addedServices(text) }))
+  const services = await compose.namesOf(unmarkedFiles({ list, stored }), 'services')
+  const goneServices = added.flatMap(({ names }) =>
+    names.filter((name) => !services.includes(name)),
+  )
+  const changed = added.filter(({ names }) => names.some((name) => goneServices.includes(name)))
+  return {
+    goneServices,
+    texts: new Map(changed.map(({ path, text }) => [path, withoutServices(text, goneServices)])),
   }
 }

@@ -15,7 +15,8 @@ services:
     <<: *server
     dns: ${lanResolver} # the office
     env_file: web.env
-    expose: [3000]
+    expose: [3001, 3000]
+    ports: ["9002:4002", "127.0.0.1:9001:4001/udp"]
     labels: [traefik.enable=true]
     networks: [default, back]
     depends_on: [db]
@@ -81,7 +82,7 @@ for (const version of ['1.29', '2.26', '5'] as const) {
 
       t.regex(
         await midonet('enforce --yes'),
-        /^db +web:80 +nothing$.*6 of 6 services are enforced/ms,
+        /^db +web:80 +nothing$.*any:4002.*host:4001\/udp.*6 of 6 services are enforced/ms,
       )
       t.true(await app.reaches('sidecar', 'db'))
       t.true(await app.reaches('web', 'api.example.com'))

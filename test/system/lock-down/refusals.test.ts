@@ -180,3 +180,17 @@ test.serial('a list that the user has written is extended where it is', async (t
   t.deepEqual(app.folder.read(), files)
   t.false(await app.reaches('web', 'www.example.com'))
 })
+
+for (const version of ['2.26', '5'] as const)
+  test.serial(
+    `Compose ${version}: a profile that was never set up does not block the others`,
+    async (t) => {
+      const unused = `  extra: { ${server}, profiles: [extra], env_file: missing.env }\n  job: { ${server}, profiles: [job] }\n`
+      const app = await start(t, 'profiles', version, { 'compose.yaml': pair + unused })
+      t.regex(
+        await app.folder.must('midonet observe --yes'),
+        /no policy: extra\n.*3 of 3 services/s,
+      )
+      await app.folder.must('midonet enforce --yes; midonet enforce --remove --yes')
+    },
+  )
