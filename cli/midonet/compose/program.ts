@@ -81,7 +81,8 @@ export class Compose {
 
   /** Lists the services or the profiles of some files. That needs none of their environment files. */
   async namesOf(files: Files, kind: 'services' | 'profiles'): Promise<readonly string[]> {
-    return (await this.run(files, [...this.#profiles, 'config', `--${kind}`])).match(/\S+/g) ?? []
+    const profiles = kind === 'services' ? this.#profiles : []
+    return (await this.run(files, [...profiles, 'config', `--${kind}`])).match(/\S+/g) ?? []
   }
 
   /** Returns the command that the user must type for some files, without the subcommand. */
