@@ -15,6 +15,7 @@ const idleMs = 12 * 3_600_000
 const consoleRoutes = [
   '/console/view',
   '/console/container',
+  '/console/policies',
   '/console/preview',
   '/path',
   '/policy/suggestion',

@@ -1,13 +1,13 @@
 /**
- * The one conversion of connections to list entries, for `policy suggest`, the reports of jobs and the console. It has
- * two steps, because observations and reports store the result of the first. This file also runs in the browser.
+ * The one conversion of connections to list entries, for the planner and the reports of jobs. It has two steps, because
+ * observations and reports store the result of the first.
  *
  *   connection ─ entriesOf ─ entries ─┬─ listFor ─ the smallest list, with notes
  *   lookups ──────────────────────────┘
  */
 
 import type { PolicyNote } from '../api/policy.ts'
-import { addressOf, hostCidr } from '../topology/cidr.ts'
+import { addressOf, hostCidr, isWithin } from '../topology/cidr.ts'
 import { groupBy } from '../topology/group-by.ts'
 import { dnsPort } from '../topology/policy/dns-proxy.ts'
 import {
@@ -150,7 +150,11 @@ export function listFor(direction: Direction, usage: Usage): AllowingList {
     (usage.lookups ?? []).every(isListableName) ? [] : [unlistedNote],
     direction === 'ingress'
       ? noteOn('client-address', 'To allow all clients instead of only the observed ones', opened)
-      : noteOn('server-address', 'No DNS name is known for these addresses', ofKind('cidr')),
+      : noteOn(
+          'server-address',
+          'No DNS name is known for these addresses',
+          ofKind('cidr').filter(isServer),
+        ),
     noteOn(
       'many-clients',
       'Many client addresses were merged, or IPv6 clients were proxied',
@@ -212,6 +216,15 @@ export function isListable(text: string, direction: Direction): boolean {
 
 function isDnsServer({ protocol, ports }: PolicyEntry): boolean {
   return protocol === 'udp' && ports?.first === dnsPort
+}
+
+/** The entries of a multicast group and of a reverse lookup have their own notes. */
+function isServer({ peer, protocol }: PolicyEntry): boolean {
+  return peer.kind === 'cidr' && protocol !== 'icmp' && !isGroup(addressOf(peer.cidr))
+}
+
+function isGroup(address: string): boolean {
+  return ['224.0.0.0/4', '255.255.255.255/32', 'ff00::/8'].some((range) => isWithin(address, range))
 }
 
 /** A wildcard opens exactly the public addresses. */

@@ -229,9 +229,7 @@ async function collectReport(scope: Scope, dependencies: ConsoleDependencies): P
       received,
       advertised,
     })),
-    // The map would draw the name of a stopped container as a denied external name.
     refused: flows
-      .filter(({ causeCode }) => causeCode !== 'peer-not-found')
       .filter(({ verdict }) => verdict !== 'passed')
       .map((flow) => ({ ...reportedFlow(flow), first: flow.first ?? flow.last })),
     traffic: {

@@ -22,7 +22,15 @@ export interface HostFlows {
 export function reportedFlow(flow: Flow): Flow {
   const { from, to, src, dst, protocol, port, verdict, cause, packets, last } = flow
   const { dnsNames, allowedBy, allowingEntries, causeCode, deniedBy, ingressEntry } = flow
-  const { serverName, connections, isUnattributed, fromContainer, toContainer, isFixed } = flow
+  const {
+    serverName,
+    connections,
+    isUnattributed,
+    fromContainer,
+    toContainer,
+    isFixed,
+    isExpired,
+  } = flow
   return {
     from,
     to,
@@ -46,6 +54,7 @@ export function reportedFlow(flow: Flow): Flow {
     ...(fromContainer !== undefined && { fromContainer }),
     ...(toContainer !== undefined && { toContainer }),
     ...(isFixed && { isFixed }),
+    ...(isExpired && { isExpired }),
   }
 }
 

@@ -26,7 +26,13 @@ export function serviceSourcesOf(
 ): ServiceSources {
   const ofEndpoint = (id: string) =>
     existing.find(({ networks }) => networks.some(({ endpoint }) => endpoint === id))
-  const records = { existing, deleted: [], ofEndpoint, rememberedOf: () => ({}) }
+  const records = {
+    existing,
+    deleted: [],
+    ofEndpoint,
+    rememberedOf: () => ({}),
+    amendedOf: () => ({}),
+  }
   const selector = selectorOf(store, names)
   return { store, hostId: 'h1', names, settings: {}, selector, containers: { records } }
 }

@@ -107,6 +107,8 @@ function findLack(
   const entries = parseAll(list ?? [], direction)
   if (list?.includes('any') || needs.some((need) => allows(services, entries, need)))
     return 'allowed'
+  // The entry of the name allows the address again after the next lookup.
+  if (line.isExpired === true) return lack
   const obstacle = needs.map((need) => findObstacle(services, entries, need)).find(Boolean)
   return obstacle === undefined ? { ...lack, needs } : { ...lack, obstacle }
 }

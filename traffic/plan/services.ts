@@ -28,7 +28,10 @@ export interface ServiceSources {
   readonly settings: { readonly defaultEgress?: readonly string[] | undefined }
   readonly selector: Pick<Selector, 'serviceOf'>
   readonly containers: {
-    readonly records: Pick<ContainerRecords, 'existing' | 'deleted' | 'ofEndpoint' | 'rememberedOf'>
+    readonly records: Pick<
+      ContainerRecords,
+      'existing' | 'deleted' | 'ofEndpoint' | 'rememberedOf' | 'amendedOf'
+    >
   }
 }
 
@@ -153,7 +156,8 @@ export class Services {
       return { ...service, attachments, lists: combine(attachments) }
     }
     const declared = this.#declared.get(key)
-    const labels = withLists(container && labelsOf(container), declared)
+    const amended = container && sources.containers.records.amendedOf(container.id)
+    const labels = withLists(container && { ...labelsOf(container), ...amended }, declared)
     if (labels === undefined) return { ...service, attachments: [], lists: undefined }
     const attachments = container ? formerAttachments(sources, container, labels) : []
     return { ...service, attachments, lists: combine(attachments) ?? readLists(sources, labels) }

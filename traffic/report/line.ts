@@ -4,9 +4,8 @@ import { protoTcp } from '../../packet/extract.ts'
 import type { Reason } from '../../simulator/explain/reason.ts'
 import { hostCidr } from '../../topology/cidr.ts'
 import { formatEntry } from '../../topology/policy/entry.ts'
-import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 import type { Connection } from '../connection.ts'
-import { entriesFor, entryProtocols, type SightingDependencies, sightingOf } from '../sighting.ts'
+import { entriesFor, type SightingDependencies, sightingOf } from '../sighting.ts'
 
 /** The reasons that are decisions of a filter. A destination that is merely unreachable is not denied. */
 const filterReasons: ReadonlySet<Reason> = new Set([
@@ -21,8 +20,6 @@ const filterReasons: ReadonlySet<Reason> = new Set([
   'container-spoofed-address',
   'container-no-return-route',
 ])
-
-const proxyAddresses: readonly string[] = [dnsProxyAddress, dnsProxyAddress6]
 
 /** Returns the line of a connection in the run of its client. Without a hello, a checked connection is silent. */
 export function lineOf(
@@ -55,10 +52,7 @@ export function lineOf(
   }
 }
 
-function isListed({ server, protocol, verdict, cause, path, hello }: Connection): boolean {
+function isListed({ verdict, cause, path, hello }: Connection): boolean {
   if (verdict !== 'denied') return (path ?? hello) !== undefined
-  if (cause === undefined || cause.isReply === true || !filterReasons.has(cause.reason))
-    return false
-  // The container's kernel sends an error for an answer that arrives after its program has stopped waiting.
-  return entryProtocols.get(protocol) !== 'icmp' || !proxyAddresses.includes(server.address)
+  return cause !== undefined && cause.isReply !== true && filterReasons.has(cause.reason)
 }
