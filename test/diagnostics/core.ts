@@ -55,6 +55,7 @@ export function coreOf(scope: Scope, store: Store, hostId = 'h1'): Core {
     containers: {
       records,
       inspections,
+      amendments: { latestOf: () => undefined },
       notes: () => [],
       closures: { problems: [] },
       unfilteredOf: async () => [],

@@ -171,6 +171,22 @@ test('an allowance adds its mirror to each list that exists', async (t) => {
   t.deepEqual(notesOf(inward), ['cache: It has no ingress list, so it needs no entry there.'])
 })
 
+test('a name covers the observed name with a project, unless a service of the own project hides it', async (t) => {
+  const host = await plannedHost()
+  host.observe('web', { ingress: ['front/proxy:80', 'shop/db:80', 'blog/db:80'] })
+  const services = [declare('web', { ingress: ['proxy:80', 'db:80'] }), declare('db')]
+  t.is(listsOf(host.plan({ observed: true, services })).web, 'proxy:80 db:80 blog/db:80 | ')
+})
+
+test('while an agent of version 0.3.0 runs, no entry names a project', async (t) => {
+  const host = await plannedHost()
+  await host.store.transact((draft) => draft.put('hostAlive', { id: 'h2', since: new Date().toISOString() }))
+  await host.up('shop/web', { egress: 'none' }, 'edge')
+  for (const path of ['mail/smtp', 'blog/db', 'wiki/db']) await host.up(path, {}, 'edge')
+  for (const path of ['mail/smtp', 'blog/db']) host.deny('shop/web', path, 25)
+  t.deepEqual(offersOf(host.plan()), ['web egress blog-db-1:25', 'web egress smtp@edge:25'])
+})
+
 test('a new label repeats the default list of its network', async (t) => {
   const host = await plannedHost({ 'org.midonet.egress': 'deb.example:80' })
   await host.up('shop/web')

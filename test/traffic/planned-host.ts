@@ -32,9 +32,17 @@ export function serviceSourcesOf(
     ofEndpoint,
     rememberedOf: () => ({}),
     amendedOf: () => ({}),
+    projects: { servicesOf: () => [] },
   }
   const selector = selectorOf(store, names)
-  return { store, hostId: 'h1', names, settings: {}, selector, containers: { records } }
+  return {
+    store,
+    hostId: 'h1',
+    names,
+    settings: {},
+    selector,
+    containers: { records, amendments: { latestOf: () => undefined } },
+  }
 }
 
 const networks = { shop_default: '10.1.0', edge: '10.2.0' } as const

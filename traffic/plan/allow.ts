@@ -8,6 +8,7 @@ import {
   EntryError,
   formatEntry,
   parseEntry,
+  qualifiedNameOf,
 } from '../../topology/policy/entry.ts'
 import { isReference, parseWords } from '../../topology/policy/list.ts'
 import { isListable } from '../entries.ts'
@@ -15,7 +16,7 @@ import { spellingsOf } from '../neighbor-spelling.ts'
 import type { Lack } from './denials.ts'
 import { canonicalList, type Draft, type DraftService } from './draft.ts'
 import { isNamed, type Need, neighborOf, type Other } from './need.ts'
-import { keyOf, type Service } from './services.ts'
+import { keyOf, type Service, type Services } from './services.ts'
 
 /** Returns the need behind an entry of a service. */
 export type NeedFinder = (owner: Service, direction: Direction, text: string) => Need
@@ -88,15 +89,16 @@ function findOthers({ services }: Draft, own: DraftService, need: Need): readonl
     .map((service) => ({ service }))
     .filter((other) => isNamed(services, owner, peer, other))
   if (others.length > 0 || entry.peer.kind !== 'container') return others
-  const names = services.list(owner.project).map(({ name }) => name)
+  const names = services.list(peer.project ?? owner.project).map(({ name }) => name)
   const similar = names.includes(peer.name) ? undefined : closest(peer.name, names)
   const hint = similar === undefined ? '' : ` Did you mean ${similar}?`
-  own.note('unknown-peer', `No service on its networks is named ${peer.name}.${hint}`)
+  own.note('unknown-peer', `No service on its networks is named ${qualifiedNameOf(peer)}.${hint}`)
   return []
 }
 
 /** Returns the need of the list at the other end of some traffic, unless that list cannot name the service. */
 export function mirrorOf(
+  services: Services,
   { owner, direction, entry }: Need,
   { service, attachment }: Other,
 ): Need | undefined {
@@ -106,7 +108,7 @@ export function mirrorOf(
     service: owner,
     attachment: owner.attachments.find(({ network }) => network.bridge === bridge),
   }
-  const neighbor = neighborOf(service, other)
+  const neighbor = neighborOf(services, service, other)
   const { protocol, ports } = entry
   const mirror = (neighbor ? spellingsOf(neighbor).flat() : [])
     .map((peer) => ({ peer, protocol, ports }))
@@ -118,7 +120,7 @@ export function mirrorOf(
 }
 
 function addMirror(draft: Draft, own: DraftService, need: Need, other: Other): void {
-  const mirror = mirrorOf(need, other)
+  const mirror = mirrorOf(draft.services, need, other)
   if (mirror === undefined) return
   const { owner, direction } = mirror
   const peer = draft.of(owner)

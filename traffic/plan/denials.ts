@@ -206,7 +206,7 @@ function connectionNeeds(services: Services, lack: Lack): readonly Need[] {
   const isHost = address !== '' && locate(services, owner, address) === 'host'
   // A name does not match the address of a published port.
   const other = isHost || ingressEntry !== undefined ? undefined : lack.other
-  const neighbor = other ? neighborOf(owner, other) : nameVip(services, owner, address)
+  const neighbor = other ? neighborOf(services, owner, other) : nameVip(services, owner, address)
   if (other !== undefined && neighbor === undefined) return []
   const isByName = causeCode === 'server-name'
   const entries = entriesOf({

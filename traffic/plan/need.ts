@@ -21,6 +21,7 @@ import {
 } from '../../topology/policy/names.ts'
 import { isPublic } from '../../topology/policy/ranges.ts'
 import { cachedByIdentity } from '../../values/cache.ts'
+import { canNameProjects } from '../neighbor.ts'
 import type { Neighbor } from '../neighbor-spelling.ts'
 import type { Attachment, Service, Services } from './services.ts'
 
@@ -140,14 +141,31 @@ function hasPeer(services: Services, listed: PolicyEntry, need: Need): boolean {
       if (entry.peer.kind !== 'dns' || !matchesName(peer.name, entry.peer.name)) return false
       return !address || mayOpen(peer.name, address, locality())
     case 'container':
-      return other === undefined && isSameContainer(peer, entry.peer)
+      return other === undefined && isSameContainer(services, owner, peer, entry.peer)
     default:
       return peer.kind === entry.peer.kind
   }
 }
 
-function isSameContainer(listed: ContainerPeer, peer: Peer): boolean {
-  return peer.kind === 'container' && listed.name === peer.name && listed.network === peer.network
+function isSameContainer(
+  services: Services,
+  owner: Service,
+  listed: ContainerPeer,
+  peer: Peer,
+): boolean {
+  if (peer.kind !== 'container' || listed.name !== peer.name || listed.network !== peer.network)
+    return false
+  return [undefined, projectOf(services, owner, peer)].includes(projectOf(services, owner, listed))
+}
+
+/** Returns the project to which a name in a list of `owner` is limited. See topology/policy/name-scope.ts. */
+function projectOf(
+  services: Services,
+  { project }: Service,
+  peer: ContainerPeer,
+): string | undefined {
+  if (peer.project !== undefined || peer.network !== undefined) return peer.project
+  return services.hides(project, peer.name) ? project.toLowerCase() : undefined
 }
 
 /** Returns where an address is for the host of a service. */
@@ -164,12 +182,12 @@ export function isNamed(
 ): boolean {
   const isOwn = service.project === owner.project
   const isByService = [service.name, container].some((name) => name?.toLowerCase() === peer.name)
-  const isShadowed = owner.project !== '' && services.has(owner.project, peer.name)
-  if (!isOwn && isShadowed && peer.network === undefined) return false
+  const project = projectOf(services, owner, peer)
+  if (project !== undefined && project !== service.project.toLowerCase()) return false
   // The networks of a service without a container are unknown.
   const candidates = attachment ? [attachment] : service.attachments
   if (candidates.length === 0 || owner.attachments.length === 0)
-    return isByService && (isOwn || peer.network !== undefined)
+    return isByService && (isOwn || (project ?? peer.network) !== undefined)
   return candidates.some(
     (one) =>
       (isByService || one.names.includes(peer.name)) &&
@@ -191,19 +209,35 @@ export function isAround({ attachments }: Service, { network }: Attachment): boo
   )
 }
 
-/** Returns the name of a service in the lists of `owner`, or undefined if they cannot name it. */
-export function neighborOf(owner: Service, { service, attachment }: Other): Neighbor | undefined {
+/** Returns the name of a service in the lists of `owner`, or undefined if they cannot name it. See neighbor.ts. */
+export function neighborOf(services: Services, owner: Service, other: Other): Neighbor | undefined {
+  const { store, selector } = services.sources
+  const { service, attachment } = other
   const { name, project } = service
   const candidates = attachment ? [attachment] : service.attachments
-  const shared = candidates.find((one) => isOnBridge(owner, one))
-  const reached = shared ?? candidates.find((one) => isAround(owner, one))
+  const shared = candidates.filter((one) => isOnBridge(owner, one))
+  const reached = shared[0] ?? candidates.find((one) => isAround(owner, one))
+  if (reached === undefined && candidates.length > 0 && owner.attachments.length > 0)
+    return undefined
   const isOwn = project === owner.project
-  if (reached !== undefined)
-    return {
-      name,
-      network: reached.networkName,
-      needsNetwork: shared === undefined || (!isOwn && project !== ''),
-    }
-  const isUnknown = candidates.length === 0 || owner.attachments.length === 0
-  return isUnknown && isOwn ? { name, network: '', needsNetwork: false } : undefined
+  const place = {
+    network: reached?.networkName ?? '',
+    needsNetwork: reached !== undefined && shared.length === 0,
+  }
+  const isExternal = ({ network }: Attachment) => !selector.isNetworkOf(project, network.id)
+  const isPlain =
+    isOwn &&
+    (project === '' ||
+      reached === undefined ||
+      !(shared.length > 0 ? shared : [reached]).every(isExternal))
+  if (isPlain) return { ...place, name }
+  const container = other.container ?? reached?.names[0]
+  if (project !== '' && canNameProjects(store)) return { ...place, name, project, container }
+  if (reached === undefined) return undefined
+  const hasNamesake = services
+    .list()
+    .some((one) => one !== service && one.name === name && isOnBridge(one, reached))
+  if (hasNamesake && container !== undefined && project !== '') return { ...place, name: container }
+  const isAmbiguous = project === '' ? services.hides(owner.project, name.toLowerCase()) : !isOwn
+  return { ...place, name, needsNetwork: place.needsNetwork || isAmbiguous }
 }

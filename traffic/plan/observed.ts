@@ -178,7 +178,8 @@ function addDeniedClients(own: DraftService, lacks: readonly Lack[]): void {
   for (const { line, direction, needs } of lacks)
     for (const need of direction === 'egress' && line.verdict === 'refused' ? needs : []) {
       const { owner: client, other } = need
-      const mirror = other && keyOf(other.service) === key ? mirrorOf(need, other) : undefined
+      const mirror =
+        other && keyOf(other.service) === key ? mirrorOf(own.services, need, other) : undefined
       if (mirror === undefined) continue
       if (own.add(mirror, 'denied by its own list') !== undefined)
         own.note(fullNote.code, fullNote.message)

@@ -3,7 +3,13 @@
  * known by its stopped or removed containers. A container without a project counts as a service of the project ''.
  */
 import type { DeclaredService, WrittenLists } from '../../api/plan.ts'
-import { type Container, labelsOf, type Options } from '../../driver/container/record.ts'
+import type { Amendments } from '../../driver/container/amendments.ts'
+import {
+  type Container,
+  labelsOf,
+  type Options,
+  provenServiceOf,
+} from '../../driver/container/record.ts'
 import type { ContainerRecords } from '../../driver/container/records.ts'
 import type { Selector } from '../../driver/container/select.ts'
 import { DriverError } from '../../driver/error.ts'
@@ -26,12 +32,13 @@ export interface ServiceSources {
   readonly hostId: string
   readonly names: Names
   readonly settings: { readonly defaultEgress?: readonly string[] | undefined }
-  readonly selector: Pick<Selector, 'serviceOf'>
+  readonly selector: Pick<Selector, 'serviceOf' | 'isNetworkOf'>
   readonly containers: {
+    readonly amendments: Pick<Amendments, 'latestOf'>
     readonly records: Pick<
       ContainerRecords,
       'existing' | 'deleted' | 'ofEndpoint' | 'rememberedOf' | 'amendedOf'
-    >
+    > & { readonly projects: Pick<ContainerRecords['projects'], 'servicesOf'> }
   }
 }
 
@@ -112,6 +119,15 @@ export class Services {
     return this.#byKey.has(key) || this.#declared.has(key)
   }
 
+  /** Returns whether a project has or had a service, which then hides its namesakes. The name is in lower case. */
+  hides(project: string, name: string): boolean {
+    if (project === '') return false
+    return (
+      this.has(project, name) ||
+      this.sources.containers.records.projects.servicesOf(project).includes(name)
+    )
+  }
+
   /** Returns a service, which need not be known. */
   get(project: string, name: string): Service {
     return this.#get(keyOf({ project, name }))
@@ -155,13 +171,22 @@ export class Services {
       const attachments = member.endpoints.flatMap((one) => attachmentOf(sources, one))
       return { ...service, attachments, lists: combine(attachments) }
     }
-    const declared = this.#declared.get(key)
-    const amended = container && sources.containers.records.amendedOf(container.id)
-    const labels = withLists(container && { ...labelsOf(container), ...amended }, declared)
+    const labels = withLists(formerLabels(sources, service), this.#declared.get(key))
     if (labels === undefined) return { ...service, attachments: [], lists: undefined }
     const attachments = container ? formerAttachments(sources, container, labels) : []
     return { ...service, attachments, lists: combine(attachments) ?? readLists(sources, labels) }
   }
+}
+
+/** An amendment shows that the files have newer lists than the last container, even if that has been removed. */
+function formerLabels(
+  { containers: { records, amendments } }: ServiceSources,
+  { project, name, container }: Pick<Service, 'project' | 'name' | 'container'>,
+): Options | undefined {
+  const labels = container && { ...labelsOf(container), ...records.amendedOf(container.id) }
+  const latest = amendments.latestOf(project, name)
+  if (latest === undefined || latest.atMs < (container?.createdMs ?? 0)) return labels
+  return { ...labels, ...withLists({}, latest.lists) }
 }
 
 function withLists(labels: Options | undefined, lists: WrittenLists | undefined) {
@@ -195,8 +220,9 @@ function membersOf({ store, hostId, names, selector, containers }: ServiceSource
     [...new Map(all.map((record) => [record.id, record])).values()]
       .filter(({ id }) => !runningIds.has(id))
       .map((record): Member => {
-        const { name, service } = record
-        return { name, host: hostId, key: keyOf(service ?? { name }), state, record, endpoints: [] }
+        const { name } = record
+        const key = keyOf(provenServiceOf(record) ?? { name })
+        return { name, host: hostId, key, state, record, endpoints: [] }
       })
   // A hook or a container of `docker compose run` may have other lists and aliases than its service.
   const rankOf = ({ state, record }: Member) =>

@@ -144,6 +144,11 @@ test.serial(
       'shop/backup': [undefined, 'db:80 smtp.example.com:587'],
     })
 
+    const amend = (service: string, lists: object) =>
+      engine.post('/policy/amend', { project: 'shop', service, ...lists })
+    await amend('db', { ingress: ['app:80', 'backup:80'] })
+    await amend('backup', { egress: ['db:80'] })
+    t.deepEqual(await denialsOf('shop'), denied.slice(1))
     await up('shop/db', 'shop_default', { ingress: 'app:80 backup:80' })
     t.is(await backup('db:80 *.example.com:587'), 0)
     t.deepEqual(await denialsOf('shop'), [])
@@ -162,13 +167,13 @@ test.serial(
     t.true(await reaches('forge-web-1', 'api.example.com:80'))
     const observed = await plan({ project: 'forge', observed: true })
     t.deepEqual(listsOf(observed), {
-      'forge/web': ['any:22 host:90 proxy@edge:80', 'api.example.com:80'],
+      'forge/web': ['any:22 host:90 front/proxy:80', 'api.example.com:80'],
     })
     t.deepEqual(
       observed.services[0]?.notes.map(({ message }) => message),
       [
         'Port 22 had no client. It stays open, because you publish it.',
-        'The egress list of proxy denies it. Run: midonet allow -p front proxy web@edge:80',
+        'The egress list of proxy denies it. Run: midonet allow -p front proxy forge/web:80',
       ],
     )
     const { stdout: status } = await engine.midonet('status')
@@ -181,15 +186,15 @@ test.serial(
       suggestion,
       /enforce -p forge\n# Or merge this text into \/srv\/docker-compose.override.yml,.*ingress: any:22 host:90 /s,
     )
-    const allow = [{ service: 'proxy', direction: 'egress', entry: 'web@edge:80' }] as const
+    const allow = [{ service: 'proxy', direction: 'egress', entry: 'forge/web:80' }] as const
     await up('forge/web', 'edge', { ingress: 'none' })
     const allowed = listsOf(await plan({ project: 'front', allow }))
     t.deepEqual(allowed, {
-      'front/proxy': [undefined, 'web@edge:80'],
-      'forge/web': ['proxy@edge:80', undefined],
+      'front/proxy': [undefined, 'forge/web:80'],
+      'forge/web': ['front/proxy:80', undefined],
     })
-    await up('forge/web', 'edge', { ingress: 'proxy@edge:80' })
-    await up('front/proxy', 'edge', { egress: 'web@edge:80' })
+    await up('forge/web', 'edge', { ingress: 'front/proxy:80' })
+    await up('front/proxy', 'edge', { egress: 'forge/web:80' })
     t.true(await reaches('front-proxy-1', 'web:80'))
     t.deepEqual([await denialsOf('front'), await denialsOf('forge')], [[], []])
   },
