@@ -201,12 +201,12 @@ for (const width of [1440, 390])
     await picture(page, `policies-${width}`)
     const copied = () => page.evaluate<string>('navigator.clipboard.readText()')
     await page.getByRole('button', { name: 'ads → postgres' }).click()
-    await eventually(t, copied, 'midonet allow -p store ads postgres:5432')
+    await eventually(t, copied, 'midonet allow -p store ads store/postgres:5432')
     await page.getByRole('button', { name: 'the labels of store' }).click()
     await eventually(
       t,
       copied,
-      /^ {2}ads:\n {4}labels:\n.*egress: "postgres:5432 telemetry.vendor.io:443"\n {2}frontend:\n.*\n.* postgres:5432"\n {2}postgres:\n {4}labels:\n.*ingress: "catalog:5432 .* ads:5432 frontend:5432"\n$/,
+      /^ {2}ads:\n {4}labels:\n.*egress: "store\/postgres:5432 telemetry.vendor.io:443"\n {2}frontend:\n.*\n.* store\/postgres:5432"\n {2}postgres:\n {4}labels:\n.*ingress: "catalog:5432 .* store\/ads:5432 store\/frontend:5432"\n$/,
     )
     await assertAccessible(t, page)
   })
