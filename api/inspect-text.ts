@@ -8,12 +8,16 @@ export function serviceText({ protocol, port }: Pick<Flow, 'protocol' | 'port'>)
 }
 
 /** Returns the label of a flow's verdict. */
-export function verdictText({ verdict }: Pick<Flow, 'verdict'>): string {
+export function verdictText({ verdict, isFixed }: Pick<Flow, 'verdict' | 'isFixed'>): string {
+  if (isFixed) return 'fixed'
   return verdict === 'passed' ? 'allowed' : verdict === 'observed' ? 'would be denied' : 'denied'
 }
 
 /** Returns a flow's verdict with its cause, or with the entries that have allowed it. */
-export function decisionText(flow: Pick<Flow, 'verdict' | 'cause' | 'allowedBy'>): string {
+export function decisionText(
+  flow: Pick<Flow, 'verdict' | 'isFixed' | 'cause' | 'allowedBy'>,
+): string {
+  if (flow.isFixed) return 'fixed: the lists allow it now'
   if (flow.cause !== '') return `${verdictText(flow)}: ${flow.cause}`
   return `${verdictText(flow)}${flow.allowedBy === undefined ? '' : ` by ${flow.allowedBy}`}`
 }

@@ -210,6 +210,8 @@ export interface Flow {
   readonly deniedBy?: Direction[] | undefined
   /** Set for a denial that the current lists would no longer make. */
   readonly isFixed?: true | undefined
+  /** Set for a denial of an address whose DNS answer had expired. */
+  readonly isExpired?: true | undefined
   /** The entry that the ingress list lacks, if the client has used a published port of its own host. */
   readonly ingressEntry?: string | undefined
   /**

@@ -92,6 +92,7 @@ export async function describeVerdict(
     }),
     src: client.address,
     ...service,
+    ...peers.vipFieldsOf(server, client, service),
   }
   const byProxy = findProxyReason(connection.proxyVerdict ?? 'allowed', port)
   if (byProxy !== undefined)
@@ -222,8 +223,7 @@ export async function describeRoute(
   const { receiver } = laterLegs.at(-1)?.trip ?? trip
   const end = legs.findLast((leg) => leg.kind === 'host')?.trace.outcome.kind
   const to = { port: reader.get('uplink', receiver) ? '' : (receiver ?? ''), address: dst }
-  const named =
-    vip === undefined ? peers.nameOf(to, from) : (vip.name ?? names.get(vip.id) ?? vip.address)
+  const named = vip === undefined ? peers.nameOf(to, from) : peers.nameOfVip(vip)
   const entries = allowingEntries(reader, [trip, ...laterLegs.map((leg) => leg.trip)])
   const line: Description = {
     from: peers.nameOf(from, to),
@@ -367,16 +367,18 @@ function findFailure(
 function causeOf(
   failure: PathFailure,
   names: Names,
-): Pick<FlowLine, 'cause' | 'causeCode' | 'deniedBy' | 'ingressEntry'> {
+): Pick<FlowLine, 'cause' | 'causeCode' | 'deniedBy' | 'ingressEntry' | 'isExpired'> {
   const cause = failureText(failure, names)
   if (failure.code === 'tunnel-down') return { cause, causeCode: failure.code }
   // No entry for the request would allow its denied replies.
   const deniedBy = failure.code === 'request-denied' ? denyingLists(failure.cause) : []
   const ingressEntry = failure.cause.code === 'policy' && failure.cause.ingressEntry
+  const isExpired = failure.cause.code === 'policy' && failure.cause.unopened?.expired !== undefined
   return {
     cause,
     causeCode: failure.cause.code === 'other' ? failure.cause.reason : failure.cause.code,
     ...(deniedBy.length > 0 && { deniedBy }),
     ...(ingressEntry && { ingressEntry }),
+    ...(isExpired && { isExpired }),
   }
 }

@@ -1,6 +1,7 @@
 /** Display names for the peers in traffic listings. */
 
-import { hostOnlyNetworks, servedNetworks } from '../gateway/uplink/link.ts'
+import { hostOnlyNetworks, routerAddressOf, servedNetworks } from '../gateway/uplink/link.ts'
+import { portMappingsOf } from '../gateway/uplink/port-mapping.ts'
 import { displayName } from '../names/names.ts'
 import { addressOf } from '../topology/cidr.ts'
 import type { Endpoint, Uplink, Vip } from '../topology/model.ts'
@@ -32,8 +33,36 @@ export class PeerNames {
     if (uplink !== undefined) return this.#isHost(uplink, address) ? 'host' : address || 'outside'
     const endpoint = this.endpointOf({ port, address }, other)
     if (endpoint !== undefined) return displayName(endpoint, this.#names)
-    const vip = this.#vipFor(address, other)
-    return vip?.name ?? (vip && this.#names.get(vip.id)) ?? (address || this.#portName(port))
+    // Without a protocol and a port, only a name that all VIPs of the address have is right.
+    const vips = this.#onRouterOf(other, vipsAt(this.#reader.list('vip'), address))
+    const [name, ...others] = new Set(vips.map((vip) => this.nameOfVip(vip)))
+    return (others.length === 0 && name) || address || this.#portName(port)
+  }
+
+  nameOfVip({ id, name, address }: Vip): string {
+    return name ?? this.#names.get(id) ?? address
+  }
+
+  /**
+   * Returns the name, the address and the port of the VIP that a client has dialed, if there is one. The host forwards
+   * a published port of a VIP to the router's address on the uplink.
+   */
+  vipFieldsOf(
+    server: End,
+    client: End,
+    { protocol, port }: { readonly protocol: string; readonly port: number },
+  ): { readonly to: string; readonly dst: string; readonly port: number } | undefined {
+    const reader = this.#reader
+    const uplink = reader.get('uplink', client.port)
+    const isPublished = uplink !== undefined && routerAddressOf(uplink) === server.address
+    const mapping = (isPublished ? portMappingsOf(reader, uplink) : []).find(
+      (one) => one.protocol === protocol && one.linkPort === port,
+    )
+    const atAddress = this.#onRouterOf(client, vipsAt(reader.list('vip'), server.address))
+    const withPort = (wanted: number) =>
+      atAddress.find((one) => one.protocol === protocol && one.port === wanted)
+    const vip = reader.get('vip', mapping?.endpoint) ?? withPort(port) ?? withPort(0)
+    return vip && { to: this.nameOfVip(vip), dst: vip.address, port: mapping?.port ?? port }
   }
 
   /** Returns the id of the endpoint that gives a peer its name. */
@@ -44,14 +73,12 @@ export class PeerNames {
     return isEndpoint ? port : this.#find(address, other)?.id
   }
 
-  /** Returns the VIP with an address on the router of the other peer. */
-  #vipFor(address: string, { port }: End): Vip | undefined {
+  /** Returns the VIPs that are on the router of a peer. */
+  #onRouterOf({ port }: End, vips: readonly Vip[]): readonly Vip[] {
     const reader = this.#reader
     const network = reader.get('network', reader.get('endpoint', port)?.network)
     const router = (network ?? reader.get('uplink', port))?.router
-    return vipsAt(reader.list('vip'), address).find(
-      (vip) => reader.get('loadBalancer', vip.loadBalancer)?.router === router,
-    )
+    return vips.filter((vip) => reader.get('loadBalancer', vip.loadBalancer)?.router === router)
   }
 
   /** The host sends through an uplink from its address on the link, or from a network's gateway address. */

@@ -9,7 +9,7 @@ import {
   isNamedByLookup,
   namesOf,
 } from '../../api/inspect-text.ts'
-import type { FlowGap } from '../../api/inspect-view.ts'
+import type { FlowContainer, FlowGap } from '../../api/inspect-view.ts'
 import { escapeControls } from '../../text/escape.ts'
 import { parseSince } from '../../text/since.ts'
 import { table } from '../../text/table.ts'
@@ -103,17 +103,21 @@ export function formatFlows(
 ): string {
   const none = isFiltered ? 'no traffic matches the filter' : 'no traffic yet'
   const hostColumn = flows.some(({ host }) => host !== undefined) ? ['HOST'] : []
+  const hostsOf = hostLabeler(flows, width === undefined)
   const lines =
     flows.length === 0
       ? [none]
       : width === undefined
         ? table(
             [...hostColumn, 'LAST (UTC)', 'FROM', 'TO', 'PORT', 'PACKETS', 'VERDICT'],
-            flows.map((flow) => [...(flow.host ? [flow.host] : []), ...cellsOf(flow)]),
+            flows.map((flow) => [
+              ...(flow.host ? [flow.host] : []),
+              ...cellsOf(flow, hostsOf(flow)),
+            ]),
           )
         : table(
             ['UTC', 'FROM', 'TO', 'PORT', 'VERDICT'],
-            flows.toReversed().map((flow) => briefCellsOf(flow, width)),
+            flows.toReversed().map((flow) => briefCellsOf(flow, hostsOf(flow), width)),
           )
   const legend = width !== undefined && flows.some(isNamedByLookup) ? [lookupLegend] : []
   return [...lines, ...legend, ...gapTexts(gaps).map(escapeControls)].join('\n')
@@ -141,6 +145,7 @@ export async function followFlows(
     }
     missing = lasting.map(keyOfGap)
     const current = new Map(seen.size < seenMax ? seen : [])
+    const hostsOf = hostLabeler(flows, false)
     for (const flow of flows.toReversed()) {
       const name = [flow.host, connectionOf(flow), flow.verdict, flow.cause].join('\n')
       const before = seen.get(name) ?? 0
@@ -151,7 +156,10 @@ export async function followFlows(
         ...flow,
         packets: flow.packets > before ? flow.packets - before : flow.packets,
       }
-      const cells = width === undefined ? cellsOf(line) : briefCellsOf(line, width)
+      const cells =
+        width === undefined
+          ? cellsOf(line, hostsOf(flow))
+          : briefCellsOf(line, hostsOf(flow), width)
       if (isJson) console.log(JSON.stringify(line))
       else printText(cells.map(escapeControls).join('  '), { wide: width === undefined })
     }
@@ -166,14 +174,38 @@ function keyOfGap({ last, ...gap }: FlowGap): string {
   return JSON.stringify(gap)
 }
 
-function cellsOf(flow: FlowLine): readonly string[] {
+/** The texts that follow the names of the two ends, such as ` on h2`. */
+type HostLabels = Readonly<Record<'from' | 'to', string>>
+
+/**
+ * Returns a function that names the host of a container if another host has one of the same name, as with replicas.
+ * Beside a column with the host of the record, it also names each host that differs from that.
+ */
+function hostLabeler(flows: FlowsResponse['flows'], hasColumn: boolean) {
+  const hosts = new Map<string, Set<string>>()
+  const add = (name: string, { host }: Partial<FlowContainer> = {}) =>
+    host && hosts.set(name, (hosts.get(name) ?? new Set<string>()).add(host))
+  for (const { from, fromContainer, to, toContainer } of flows) {
+    add(from, fromContainer)
+    add(to, toContainer)
+  }
+  return (flow: FlowsResponse['flows'][number]): HostLabels => {
+    const labelOf = (name: string, { host }: Partial<FlowContainer> = {}) => {
+      const isRemote = hasColumn && host !== (flow.host ?? host)
+      return host && (isRemote || (hosts.get(name)?.size ?? 0) > 1) ? ` on ${host}` : ''
+    }
+    return { from: labelOf(flow.from, flow.fromContainer), to: labelOf(flow.to, flow.toContainer) }
+  }
+}
+
+function cellsOf(flow: FlowLine, hosts: HostLabels = { from: '', to: '' }): readonly string[] {
   const { last, from, src, dst, protocol, port, packets } = flow
   return [
     last.slice(0, 10) === new Date().toISOString().slice(0, 10)
       ? last.slice(11, 19)
       : last.slice(0, 16).replace('T', ' '),
-    withPeers(from, src, flow),
-    withPeers(destinationText(flow), dst, flow),
+    withPeers(from, src, flow) + hosts.from,
+    withPeers(destinationText(flow), dst, flow) + hosts.to,
     port === 0
       ? protocol || '-'
       : `${protocol} ${port}${(src || dst).includes(':') ? ' (IPv6)' : ''}`,
@@ -183,15 +215,15 @@ function cellsOf(flow: FlowLine): readonly string[] {
 }
 
 /** Omits the counter, the address behind a DNS name, and the entries that have allowed a connection. */
-function briefCellsOf(flow: FlowLine, width: number): readonly string[] {
+function briefCellsOf(flow: FlowLine, hosts: HostLabels, width: number): readonly string[] {
   const [time = '', from = '', , port = ''] = cellsOf(flow)
   const most = Math.max(12, Math.floor((width - 46) / 2))
   return [
     time.length > 8 ? time.slice(5) : time,
-    abbreviate(from, most),
-    briefDestination(flow, most + 4),
+    abbreviate(from, most) + hosts.from,
+    briefDestination(flow, most + 4) + hosts.to,
     port.replace(' (IPv6)', ' v6'),
-    decisionText({ verdict: flow.verdict, cause: flow.cause }),
+    decisionText({ ...flow, allowedBy: undefined }),
   ]
 }
 

@@ -6,7 +6,7 @@ import { requests } from '../../api/request.ts'
 import type { Core } from '../../core/core.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { hostNamer } from '../../topology/host-name.ts'
-import { flowSchema } from '../../topology/schema/report.ts'
+import { flowGapSchema, flowSchema } from '../../topology/schema/report.ts'
 import { otherHostsOf } from '../other-hosts.ts'
 import { connectionOf, isMoreDecisive } from './list.ts'
 import { firstLines, repeatsNames } from './server-names.ts'
@@ -17,8 +17,6 @@ export const linesMax = 1_000
 type List = (filter: FlowFilter) => Promise<FlowList>
 type Line = FlowList['flows'][number] & { readonly host: string }
 
-const text = z.string().exactOptional()
-
 const topic = {
   name: 'flows',
   query: requests.flows.omit({ all: true }).extend({
@@ -26,17 +24,15 @@ const topic = {
     dropped: z.boolean().optional(),
   }),
   answer: z.object({
-    flows: z.array(flowSchema.extend({ first: text, peers: z.number().exactOptional() })),
-    isCut: z.boolean().exactOptional(),
-    gaps: z.array(
-      z.object({
-        code: z.string(),
-        container: text,
-        isOfDenials: z.boolean().exactOptional(),
-        first: text,
-        last: text,
+    flows: z.array(
+      flowSchema.extend({
+        first: z.string().exactOptional(),
+        isExpired: z.literal(true).optional(),
+        peers: z.number().exactOptional(),
       }),
     ),
+    isCut: z.boolean().exactOptional(),
+    gaps: z.array(flowGapSchema),
   }),
 }
 

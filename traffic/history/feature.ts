@@ -14,6 +14,7 @@ import { orAfter } from '../../runtime/wait.ts'
 import { quickDependencies, type TraceCore } from '../../trace/dependencies.ts'
 import { errorMessage } from '../../values/error.ts'
 import type { TrafficFeature } from '../feature.ts'
+import { denialTest } from '../plan/denials.ts'
 import { limits as readerLimits } from '../reader.ts'
 import { acrossHosts } from './all-hosts.ts'
 import { Gaps } from './gaps.ts'
@@ -82,7 +83,13 @@ export function startFlows(
   const list: FlowsFeature['list'] = async (filter) => {
     deniedLookups.flush()
     const progress = await traffic.read(readerLimits.backlogMs)
-    const flows = record.list(filter)
+    const applies = denialTest(core)
+    const flows = record
+      .list(filter)
+      .map(
+        (line): FlowLine =>
+          line.verdict === 'passed' || applies(line) ? line : { ...line, isFixed: true },
+      )
     const missing = [
       ...gaps.list(filter.since),
       ...(progress === 'part' ? [{ code: 'overload' }] : []),

@@ -46,6 +46,8 @@ export interface FlowLine {
   readonly deniedBy?: Direction[]
   /** Set for a denial that the current lists would no longer make. It is never stored. */
   readonly isFixed?: true
+  /** Set for a denial of an address whose DNS answer had expired. */
+  readonly isExpired?: true
   /** The entry that the ingress list lacks, if the client has used a published port of its own host. */
   readonly ingressEntry?: string
   /**

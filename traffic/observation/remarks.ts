@@ -31,8 +31,8 @@ export function remarksOn(records: readonly ServiceRecord[]): readonly PolicyNot
 
 function onUnaccepted(records: readonly ServiceRecord[]): readonly PolicyNote[] {
   const texts = {
-    ingress: 'It has accepted no connection of these clients, so they are not allowed',
-    egress: 'These servers have accepted none of its connections, so they are not allowed',
+    ingress: 'It has accepted no connection of these clients, so they get no entry',
+    egress: 'These servers have accepted none of its connections, so they get no entry',
   }
   return (['ingress', 'egress'] as const).flatMap((direction) => {
     // Another replica, host or network may have had more luck.

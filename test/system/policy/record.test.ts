@@ -1,10 +1,10 @@
 /** The record of traffic on a Docker Engine has no false denials and no silent gaps, and knows what an observation needs. */
 import { once } from 'node:events'
-import { readFileSync } from 'node:fs'
 import { Socket } from 'node:net'
 import test from 'ava'
 import type { FlowList } from '../../../api/inspect-view.ts'
 import type { Suggestion } from '../../../api/policy.ts'
+import { readIfExists } from '../../../files/file.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../../topology/policy/list.ts'
 import { fixture } from '../../fixture.ts'
 import { lookUp, MockUpstream, setResolvers } from '../../lab/dns-upstream.ts'
@@ -157,7 +157,7 @@ test.serial('a port that has accepted no connection is named, but not allowed', 
   for (let n = 10; n < 50; n++)
     await t.throwsAsync(visit(outside, crowdAddress(n), hostAddress, 8022))
   const before = await suggested('ports')
-  t.like(before, { client: { egress: `${site}:80` }, server: { ingress: 'none' } })
+  t.like(before, { client: { egress: `${site}:80` }, server: { ingress: 'any:22' } })
   for (const entry of [`${site}:81`, `${site}:443`, 'server:22', 'server:5432'])
     t.regex(before.client?.notes['not-accepted'] ?? '', new RegExp(`${entry}\\b`))
   t.regex(before.server?.notes['not-accepted'] ?? '', /client:22 client:5432/)
@@ -166,7 +166,7 @@ test.serial('a port that has accepted no connection is named, but not allowed', 
   const after = await suggested('ports')
   t.like(after, {
     client: { egress: `server:5432 ${site}:80` },
-    server: { ingress: 'client:5432' },
+    server: { ingress: 'any:22 client:5432' },
   })
   t.notRegex(JSON.stringify([after.client?.notes, after.server?.notes]), /5432/)
 })
@@ -224,12 +224,43 @@ test.serial('a reverse lookup gets an entry, unless it is that of a peer', async
   const { db } = await suggested('reverse')
   t.is(db?.egress, `${stranger}/icmp`)
   t.regex(db?.notes['reverse-lookup'] ?? '', new RegExp(`${stranger}/icmp`))
-  const enforced = await run('reverse-db-2', ...labels(`egress=${db?.egress}`))
+  const enforced = await run('reverse-enforced-1', ...labels(`egress=${db?.egress}`))
   t.deepEqual(await lookUpName(enforced, stranger), ['NOERROR', stranger])
   for (let n = 100; n < 120; n++) await lookUpName(observed, crowdAddress(n))
   const { db: crowded } = await suggested('reverse')
   t.is(crowded?.egress, 'none')
   t.regex(crowded?.notes['reverse-lookup'] ?? '', /will be denied/)
+})
+
+test.serial('a denied connection has the name of the VIP that its client has dialed', async (t) => {
+  await network('pool', '-o', 'org.midonet.router=pool')
+  await run('pool-member-1', ...labels('ingress=none'))
+  const client = await run('pool-client-1', ...labels('egress=none'))
+  const member = await engine.address('pool-member-1', 'pool')
+  const pool = 'load-balancer front pool web'
+  const commands = [
+    'load-balancer create name front router pool',
+    'load-balancer front create pool name web',
+    `${pool} create member address ${member} protocol-port 80`,
+    `${pool} create vip name datagrams address 203.0.113.7 protocol udp protocol-port 80`,
+    `${pool} create vip name http address 203.0.113.7 protocol-port 80`,
+  ]
+  t.like(await engine.midonet('cli', ...commands.flatMap((line) => ['-e', line])), { code: 0 })
+  for (const port of [80, 81]) t.false(await connects(client, '203.0.113.7', port))
+  t.deepEqual(await deniedOf('pool-client-1'), ['203.0.113.7 tcp 81', 'http tcp 80'])
+})
+
+test.serial('a denial that the lists now allow is fixed', async (t) => {
+  await network('fixed')
+  const namespace = await run('fixed-app-1', ...labels('egress=none'))
+  for (const name of [site, 'other.example.com']) await lookUp(namespace, dnsProxyAddress, name)
+  for (const port of [80, 81]) t.false(await connects(namespace, siteAddress, port))
+  t.notRegex((await engine.midonet('flows', '--denied', 'fixed')).stdout, /fixed:/)
+  await engine.mustDocker('rm', '-f', 'fixed-app-1')
+  await run('fixed-app-1', ...labels(`egress=*.example.com:587 ${siteAddress}:80`))
+  const { stdout } = await engine.midonet('flows', '--denied', 'fixed')
+  t.is(stdout.match(/ fixed: the lists allow it now$/gm)?.length, 3, stdout)
+  t.regex(stdout, /tcp 81 +1 +denied: not in its egress list/)
 })
 
 test.serial('a kill loses no line that is a second old, and each downtime is a gap', async (t) => {
@@ -241,10 +272,10 @@ test.serial('a kill loses no line that is a second old, and each downtime is a g
   t.false(await connects(namespace, siteAddress, 22))
   // No query hurries these writes. The former delays were longer than this wait.
   const stored = (file: string) => () =>
-    readFileSync(`/proc/${engine.pid}/root/var/lib/midonet/${file}`, 'utf8')
+    readIfExists(`/proc/${engine.pid}/root/var/lib/midonet/${file}`) ?? ''
   await eventually(t, stored('allowed-traffic'), /down-app-1/, 4_000)
   await eventually(t, stored('refused-traffic'), /down-app-1.*"port":22/, 4_000)
-  await eventually(t, stored('refused-traffic'), /other\.example\.com/, 4_000)
+  await eventually(t, stored('refused-traffic'), /down-app-1.*other\.example\.com/, 4_000)
   await eventually(t, stored('used-entries'), /down\/app.*site\.example\.com:80/, 4_000)
   const outages = []
   for (const signal of ['KILL', 'TERM'] as const) {

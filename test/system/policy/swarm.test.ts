@@ -115,6 +115,21 @@ test.serial('services are peers by name, through their VIPs and their tasks', as
   // An egress list denies before the balancer has chosen a task.
   t.regex((await near.midonet('flows', '--denied', 'app')).stdout, / other +tcp 80/)
 
+  await far.outside('ip', 'address', 'add', '44.1.0.1/32', 'dev', 'lo')
+  for (const engine of swarm.engines) {
+    await engine.outside(
+      'curl',
+      '-sm',
+      '2',
+      '--interface',
+      '44.1.0.1',
+      `http://${hostAddress}:8080/`,
+    )
+    const { stdout } = await engine.midonet('flows', '--denied', '--from', '44.1.0.1')
+    t.log(stdout)
+    t.regex(stdout, / 44\.1\.0\.1 +app\S* +tcp 80 /)
+  }
+
   const connect = (name: string) => inTask(near, 'app', 'nc', '-w', '2', name, '443', '-e', 'true')
   t.not((await connect('44.1.0.1')).code, 0)
   t.like(await connect('api.example.com'), { code: 0 })
