@@ -1,4 +1,4 @@
-# Tests of the cluster's alert rules. Run them with: promtool test rules alerts.test.yml
+# Tests of the alert rules. Run them with: promtool test rules alerts.test.yml
 rule_files: [alerts.yml]
 tests:
   - name: one voter of three fails, and later the quorum
@@ -36,3 +36,40 @@ tests:
           - exp_labels: { instance: h2, severity: warning }
             exp_annotations:
               summary: 'The voter h2 has taken no snapshot for three hours; run midonet status there.'
+  - name: the first denial of a connection, a later one, and a denied lookup
+    interval: 1m
+    input_series:
+      - series: 'midonet_refused_packets_total{instance="h1",network="shop",group="org.midonet.egress",verdict="refused"}'
+        values: '_x20 1x19 2x59'
+      - series: 'midonet_container_refused_lookups_total{instance="h1",network="wiki",name="a.example",verdict="refused"}'
+        values: '_x70 2x29'
+    alert_rule_test:
+      - { eval_time: 19m, alertname: MidonetDenied }
+      - eval_time: 21m
+        alertname: MidonetDenied
+        exp_alerts: &shop
+          - exp_labels: { instance: h1, network: shop, severity: warning }
+            exp_annotations: { summary: 'Network shop has new denials; run midonet flows --denied on h1.' }
+      - { eval_time: 35m, alertname: MidonetDenied }
+      - { eval_time: 41m, alertname: MidonetDenied, exp_alerts: *shop }
+      - { eval_time: 60m, alertname: MidonetDenied }
+      - eval_time: 71m
+        alertname: MidonetDenied
+        exp_alerts:
+          - exp_labels: { instance: h1, network: wiki, severity: warning }
+            exp_annotations: { summary: 'Network wiki has new denials; run midonet flows --denied on h1.' }
+      - { eval_time: 90m, alertname: MidonetDenied }
+  - name: an application starts, with packets to a stopped server, incidental lookups and an observed service
+    interval: 1m
+    input_series:
+      - series: 'midonet_refused_packets_total{instance="h1",network="shop",group="",verdict="refused"}'
+        values: '_x5 1+1x10'
+      - series: 'midonet_refused_packets_total{instance="h1",network="shop",group="org.midonet.egress",verdict="observed"}'
+        values: '_x5 1+1x10'
+      - series: 'midonet_container_refused_lookups_total{instance="h1",network="shop",name="",verdict="refused"}'
+        values: '_x5 1+1x10'
+      - series: 'midonet_container_refused_lookups_total{instance="h1",name="1.0.1.10.in-addr.arpa",verdict="refused"}'
+        values: '_x5 1+1x10'
+    alert_rule_test:
+      - { eval_time: 6m, alertname: MidonetDenied }
+      - { eval_time: 15m, alertname: MidonetDenied }

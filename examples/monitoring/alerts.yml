@@ -68,6 +68,25 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'The agent on {{ $labels.instance }} receives more upcalls than it can process.'
+      # A series appears with its first denial, which increase() cannot see. A drop that no rule has caused has no
+      # group, and a lookup that the C library has made up or reversed says nothing about the application.
+      - alert: MidonetDenied
+        expr: |
+          count by (instance, network) (
+            increase(midonet_refused_packets_total{verdict="refused", group!=""}[10m]) > 0
+            or (
+              midonet_refused_packets_total{verdict="refused", group!=""}
+              unless midonet_refused_packets_total offset 10m
+            )
+            or increase(midonet_container_refused_lookups_total{verdict="refused", name!~"|.*[.]arpa"}[10m]) > 0
+            or (
+              midonet_container_refused_lookups_total{verdict="refused", name!~"|.*[.]arpa"}
+              unless midonet_container_refused_lookups_total offset 10m
+            )
+          )
+        labels: { severity: warning }
+        annotations:
+          summary: 'Network {{ $labels.network }} has new denials; run midonet flows --denied on {{ $labels.instance }}.'
       - alert: MidonetSubnetFull
         expr: min by (network, subnet) (midonet_free_addresses) < 3
         for: 10m

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import test from 'ava'
 import { project } from '../../../packaging/project.ts'
 
-test('the alerts for the quorum, the voters and the snapshots fire when they should', (t) => {
+test('the alerts for the quorum, the voters, the snapshots and denials fire when they should', (t) => {
   const file = join(project, 'examples/monitoring/alerts.test.yml')
   const { status, stdout, stderr } = spawnSync('promtool', ['test', 'rules', file], {
     encoding: 'utf8',
