@@ -13,6 +13,8 @@ export type View = Required<ConsoleView>
 export interface PageProps {
   readonly view: View
   readonly query: Query
+  /** Set while the agent does not respond, so that the view is from before that. */
+  readonly isStale?: boolean
 }
 
 /** An error response from the agent, or a failed request. */
@@ -44,14 +46,17 @@ export async function callApi<T>(path: string, body?: object): Promise<T> {
     headers: token ? { authorization: `Bearer ${token}` } : {},
     signal: AbortSignal.timeout(limits.responseMs),
   }).catch(() => {
-    throw new AgentError(
-      'UNREACHABLE',
-      'The agent is not responding. If it was restarted, run midonet console again.',
-    )
+    throw new AgentError('UNREACHABLE', `The agent is not responding.${reconnectText()}`)
   })
   const result = await response.json()
   if (response.ok) return result
   throw new AgentError(result.code, result.message)
+}
+
+/** The port of `midonet console` ends with its agent, and an SSH tunnel needs the same one again. */
+function reconnectText(): string {
+  if (location.protocol !== 'http:') return ''
+  return ` If it was restarted, run midonet console --port ${location.port || 80} and open the URL that it prints.`
 }
 
 /** Polls the cluster's state. The last state remains while the page is paused, hidden or disconnected. */

@@ -29,6 +29,9 @@ const pages = [
   ['balancers', 'Balancers', Balancers],
 ] as const
 
+/** The key of the address to which the URL of a new token leads. */
+const resumeKey = 'midonet-resume'
+
 function App() {
   const { page, query } = useAddress()
   const isPaused = query.paused !== undefined
@@ -42,7 +45,12 @@ function App() {
     document.title = `${title} · MidoNet`
     scrollTo(0, 0)
   }, [title])
+  useEffect(() => {
+    if (error !== undefined && page !== '') localStorage.setItem(resumeKey, linkTo(page, query))
+    else if (view !== undefined) localStorage.removeItem(resumeKey)
+  }, [error?.code, view === undefined, page, query])
   if (error?.code === 'UNAUTHORIZED') return <SignIn isWrong={hasToken()} />
+  const shownAsOf = view && `Shown as of ${new Date(view.now).toLocaleTimeString()}.`
   return (
     <>
       <header>
@@ -69,16 +77,18 @@ function App() {
           Sign out
         </button>
       </header>
-      <main class={Page === NetworkMap ? 'full' : ''}>
+      <main class={`${Page === NetworkMap ? 'full' : ''} ${error ? 'stale' : ''}`}>
         {error && (
-          <p class="notice bad" role="alert">
-            {error.message}
+          <p class="notice bad outage" role="alert">
+            {error.message} {shownAsOf}
           </p>
         )}
-        {view && (isPaused || error) && (
-          <p class="notice">Shown as of {new Date(view.now).toLocaleTimeString()}.</p>
+        {isPaused && !error && view && <p class="notice">{shownAsOf}</p>}
+        {view ? (
+          <Page view={view} query={query} isStale={error !== undefined} />
+        ) : (
+          <p class="empty">Loading…</p>
         )}
-        {view ? <Page view={view} query={query} /> : <p class="empty">Loading…</p>}
       </main>
     </>
   )
@@ -116,7 +126,7 @@ function takeToken(): void {
   const token = /^#token=([\w-]+)$/.exec(location.hash)?.[1]
   if (token === undefined) return
   storeToken(token)
-  history.replaceState(null, '', '#/overview')
+  history.replaceState(null, '', localStorage.getItem(resumeKey) ?? '#/overview')
 }
 
 takeToken()

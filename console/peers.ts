@@ -1,7 +1,7 @@
 /** The containers and services behind the ends of a connection. */
 import type { TopologyView } from '../api/console-view.ts'
 import { namesOf } from '../api/inspect-text.ts'
-import type { Connection, ContainerRef, Peer } from '../api/inspect-view.ts'
+import type { Connection, ContainerRef, FlowContainer, Peer } from '../api/inspect-view.ts'
 
 /** Returns the key of a container. */
 export function keyOf({ name, host }: ContainerRef): string {
@@ -28,13 +28,16 @@ export function endNamer(topology: TopologyView) {
   const containerOf = containerFinder(topology)
   return (flow: Connection, project: string | undefined) => {
     const { client, server } = flow
-    const nameOf = (peer: Peer) => {
-      const { service, project: own = project } = containerOf(peer) ?? {}
+    const nameOf = (peer: Peer, recorded: FlowContainer | undefined) => {
+      const { service, project: own = project } = containerOf(peer) ?? recorded ?? {}
       if (service === undefined) return peer.type === 'host' ? `host ${peer.name}` : peer.name
       return own === project ? service : `${own}-${service}`
     }
     const dnsNames = server.type === 'outside' ? namesOf(flow).join(' or ') : ''
-    return { from: nameOf(client), to: dnsNames || nameOf(server) }
+    return {
+      from: nameOf(client, flow.fromContainer),
+      to: dnsNames || nameOf(server, flow.toContainer),
+    }
   }
 }
 

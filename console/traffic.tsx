@@ -1,8 +1,8 @@
 /** The selection and the table of connections, which several pages share. */
-import { nameRemark, namesOf, serviceText, verdictText } from '../api/inspect-text.ts'
+import { gapTexts, nameRemark, namesOf, serviceText, verdictText } from '../api/inspect-text.ts'
 import type { Connection, Peer, RecentConnections } from '../api/inspect-view.ts'
 import { linkTo, type Query } from './address.ts'
-import type { View } from './agent.ts'
+import type { PageProps, View } from './agent.ts'
 import { ContainerLink } from './links.tsx'
 import { Badge, counted, matcher, Select, Table } from './parts.tsx'
 
@@ -19,11 +19,27 @@ const styles = {
   passed: { tone: 'good', sign: '' },
   observed: { tone: 'warning', sign: '! ' },
   refused: { tone: 'bad', sign: '✕ ' },
+  fixed: { tone: 'plain', sign: '✓ ' },
 } as const
 
-/** Returns the color and the sign of a verdict. */
-export function styleOf(verdict: string) {
-  return styles[verdict === 'passed' || verdict === 'observed' ? verdict : 'refused']
+/** Returns the verdict of a connection, or `fixed` for a denial that the lists would no longer make. */
+export function stateOf({ verdict, isFixed }: Connection): string {
+  return isFixed ? 'fixed' : verdict
+}
+
+/** Returns whether a connection is denied, or would be outside observe mode. */
+export function isDenial({ verdict, isFixed }: Connection): boolean {
+  return verdict !== 'passed' && !isFixed
+}
+
+/** Returns the color and the sign of a verdict or a state. */
+export function styleOf(state: string) {
+  return styles[state === 'passed' || state === 'observed' || state === 'fixed' ? state : 'refused']
+}
+
+/** Returns the cause of a denial. */
+export function causeText({ cause, isFixed }: Connection): string {
+  return isFixed ? `the lists allow it now; it was denied: ${cause}` : cause
 }
 
 /** Returns the time range that the query selects. */
@@ -31,13 +47,18 @@ export function rangeOf({ range }: Query): typeof hour {
   return ranges.find(({ id }) => id === range) ?? hour
 }
 
+function startOf(now: string, query: Query): string {
+  return new Date(Date.parse(now) - rangeOf(query).minutes * 60_000).toISOString()
+}
+
 /** Returns the connections that match the query's time range, verdict and filter, latest first. */
 export function chooseConnections({ traffic, now }: View, query: Query): readonly Connection[] {
-  const since = new Date(Date.parse(now) - rangeOf(query).minutes * 60_000).toISOString()
+  const since = startOf(now, query)
   const matches = matcher(query.filter)
   return traffic.connections.filter((connection) => {
     const { client, server, src, dst, protocol, port, cause, host, verdict, last } = connection
-    const isWanted = !query.verdict || (query.verdict === 'allowed') === (verdict === 'passed')
+    const isWanted =
+      !query.verdict || (query.verdict === 'allowed' ? verdict === 'passed' : isDenial(connection))
     const names = [...[client, server].map(labelOf), namesOf(connection), connection.allowedBy]
     return last >= since && isWanted && matches(names, src, dst, protocol, port, cause, host)
   })
@@ -94,6 +115,20 @@ export function Incomplete({ traffic }: { traffic: RecentConnections }) {
   )
 }
 
+/** Shows the times within the query's range in which connections may not have been recorded. */
+export function Gaps({ view: { traffic, now }, query }: PageProps) {
+  const since = startOf(now, query)
+  const texts = gapTexts((traffic.gaps ?? []).filter(({ last = now }) => last >= since))
+  if (texts.length === 0) return null
+  return (
+    <ul class="hint gaps" aria-label="Gaps in the record">
+      {texts.map((text) => (
+        <li key={text}>{text}</li>
+      ))}
+    </ul>
+  )
+}
+
 /** Renders a table of connections. */
 export function ConnectionTable({
   now,
@@ -116,11 +151,11 @@ export function ConnectionTable({
         Port: serviceText,
         Verdict: (flow) => (
           <>
-            <Badge tone={styleOf(flow.verdict).tone}>
-              {styleOf(flow.verdict).sign}
+            <Badge tone={styleOf(stateOf(flow)).tone}>
+              {styleOf(stateOf(flow)).sign}
               {verdictText(flow)}
             </Badge>
-            {flow.cause && <small>{`${flow.cause}, on ${flow.host}`}</small>}
+            {flow.cause && <small>{`${causeText(flow)}, on ${flow.host}`}</small>}
             {flow.allowedBy && <small>by {flow.allowedBy}</small>}
           </>
         ),

@@ -8,7 +8,7 @@ import { change, linkTo } from '../address.ts'
 import { ContainerLinks, GroupLinks } from '../links.tsx'
 import { Badge, usePages } from '../parts.tsx'
 import { endNamer } from '../peers.ts'
-import { styleOf } from '../traffic.tsx'
+import { causeText, isDenial, stateOf, styleOf } from '../traffic.tsx'
 import { flowsOf, type TrafficGraph } from './traffic-graph.ts'
 
 /** The number of entries that the details show of a list. */
@@ -49,7 +49,7 @@ export function Details({
   return (
     <section class="details" aria-label={`Details of ${name}`} tabIndex={-1} ref={element}>
       <div class="title">
-        <h2>{name}</h2>
+        <h2>{application === undefined ? name : `${application} / ${name}`}</h2>
         <button type="button" onClick={close}>
           Close
         </button>
@@ -59,10 +59,11 @@ export function Details({
       </p>
       <Connections title="Incoming" flows={incoming} peerOf={peerOf('from')} />
       <Connections title="Outgoing" flows={outgoing} peerOf={peerOf('to')} />
-      {[...incoming, ...outgoing].some(({ deniedBy }) => deniedBy) && (
+      {[...incoming, ...outgoing].some((flow) => flow.deniedBy && isDenial(flow)) && (
         <p class="hint">
           <a
             href={linkTo('policies', {
+              project: containers[0]?.project ?? (containers.length === 0 ? application : ''),
               filter: id.includes('/') || id.startsWith('domain:') ? name : '',
             })}
           >
@@ -86,13 +87,7 @@ function Connections({
 }) {
   const remarkOf = (flow: Connection) => (flow.server.type === 'outside' ? nameRemark(flow) : '')
   const keyOf = (flow: Connection) =>
-    [
-      Number(flow.verdict === 'passed'),
-      peerOf(flow),
-      serviceText(flow),
-      flow.verdict,
-      remarkOf(flow),
-    ].join()
+    [Number(!isDenial(flow)), peerOf(flow), serviceText(flow), stateOf(flow), remarkOf(flow)].join()
   const rows = [...new Map(flows.map((flow) => [keyOf(flow), flow]))].sort(([a], [b]) =>
     a.localeCompare(b),
   )
@@ -106,11 +101,11 @@ function Connections({
           <span>
             {peerOf(flow)}
             {remarkOf(flow) && <small>{remarkOf(flow)}</small>}
-            {flow.cause && <small>{`${verdictText(flow)}: ${flow.cause}`}</small>}
+            {flow.cause && <small>{`${verdictText(flow)}: ${causeText(flow)}`}</small>}
           </span>
           <Badge
-            tone={styleOf(flow.verdict).tone}
-          >{`${styleOf(flow.verdict).sign}${serviceText(flow)}`}</Badge>
+            tone={styleOf(stateOf(flow)).tone}
+          >{`${styleOf(stateOf(flow)).sign}${serviceText(flow)}`}</Badge>
         </div>
       ))}
       {more}

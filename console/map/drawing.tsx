@@ -4,7 +4,7 @@ import type { Layout } from './layout.ts'
 import { edgeId, type GraphData, type Node } from './model.ts'
 import { box, fittingNotes, type Rectangle, titleOf } from './shapes.ts'
 
-const tones = ['good', 'warning', 'bad']
+const tones = ['plain', 'good', 'warning', 'bad']
 
 /** Renders the graph. The edges are on top, because an added one that passed behind a box would seem to start there. */
 export function Drawing({

@@ -31,13 +31,18 @@ export function Tiles({ graph, selected, parent }: TilesProps) {
 
 function Tile({ graph: { nodes, edges }, node }: { graph: GraphData; node: Node }) {
   const { id, name, kind, count, notes, link } = node
-  const clients = edges
-    .filter(({ to }) => to === id)
-    .toSorted((a, b) => Number(b.tone === 'bad') - Number(a.tone === 'bad'))
-    .map(
-      ({ from, tone }) =>
-        `${tone === 'bad' ? '✕ ' : ''}${nodes.find((other) => other.id === from)?.name}`,
-    )
+  const incoming = edges.filter(({ to }) => to === id)
+  const isDenied = (client: Node) =>
+    incoming.some(({ from, tone }) => from === client.id && tone === 'bad')
+  // Several applications can have a service of one name.
+  const nameOf = ({ name: own, parent }: Node) => {
+    const frame = parent === node.parent ? undefined : nodes.find((other) => other.id === parent)
+    return frame === undefined ? own : `${frame.name}/${own}`
+  }
+  const clients = nodes
+    .filter((client) => incoming.some(({ from }) => from === client.id))
+    .toSorted((a, b) => Number(isDenied(b)) - Number(isDenied(a)))
+    .map((client) => `${isDenied(client) ? '✕ ' : ''}${nameOf(client)}`)
   const more = clients.length > clientsMax ? ` and ${clients.length - clientsMax} more` : ''
   const content = (
     <>

@@ -4,7 +4,7 @@ import type { Connection } from '../../api/inspect-view.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { linkTo, type Query } from '../address.ts'
 import { counted } from '../parts.tsx'
-import { styleOf } from '../traffic.tsx'
+import { isDenial, stateOf, styleOf } from '../traffic.tsx'
 import type { Drawable } from './arrangement.ts'
 import { type Edge, edgeId, type GraphData, type Node, type Note } from './model.ts'
 import type { Link, Unit } from './units.ts'
@@ -43,7 +43,7 @@ export interface Traffic {
   readonly query: Query
 }
 
-const isDenied = ({ flow }: Link) => flow !== undefined && flow.verdict !== 'passed'
+const isDenied = ({ flow }: Link) => flow !== undefined && isDenial(flow)
 const byId = (a: Unit, b: Unit) => (a.id < b.id ? -1 : 1)
 
 function distinct(units: readonly Unit[]): readonly Unit[] {
@@ -111,7 +111,12 @@ function build(traffic: Traffic, units: readonly Unit[], { open, merged }: Form)
     from: boxOf(link.from),
     to: boxOf(link.to),
   }))
-  const between = links.filter(({ from, to }) => from.id !== to.id)
+  const pairOf = ({ from, to }: Link) => `${from.id}\n${to.id}`
+  const current = new Set(links.filter(({ flow }) => !flow?.isFixed).map(pairOf))
+  // A fixed denial needs no arrow beside another one.
+  const between = links.filter(
+    (link) => link.from.id !== link.to.id && !(link.flow?.isFixed && current.has(pairOf(link))),
+  )
   const bundles = [...groupBy(between, (link) => edgeId(edgeOf([link])))]
     .filter(([, [link]]) => link && drawn.has(link.from.id) && drawn.has(link.to.id))
     .sort(
@@ -145,9 +150,9 @@ function frameId(application: string): string {
   return `application:${application}`
 }
 
-/** Returns the connections of some links. */
+/** Returns the connections of some links. One connection has a link to each domain of its address. */
 export function flowsOf(links: readonly Link[]): readonly Connection[] {
-  return links.flatMap(({ flow }) => flow ?? [])
+  return [...new Set(links.flatMap(({ flow }) => flow ?? []))]
 }
 
 function edgeOf(bundle: readonly Link[]): Edge {
@@ -156,7 +161,7 @@ function edgeOf(bundle: readonly Link[]): Edge {
   if (first?.flow === undefined) return ends
   const ports = [...new Set(flowsOf(bundle).map(serviceText))].slice(0, 10).join(', ')
   const title = `${first.from.name} → ${first.to.name}: ${ports}, ${verdictText(first.flow)}`
-  return { ...ends, tone: styleOf(first.flow.verdict).tone, title }
+  return { ...ends, tone: styleOf(stateOf(first.flow)).tone, title }
 }
 
 /** Returns a frame, or the box that replaces it. The replicas of a service count as one denial. */
@@ -170,7 +175,9 @@ function applicationNode(
   const denials = ['refused', 'observed'].flatMap((verdict): Note | [] => {
     const { size } = new Set(
       own.flatMap(({ from, to, flow }) =>
-        flow?.verdict === verdict ? [from.id, to.id, namesOf(flow), serviceText(flow)].join() : [],
+        flow && stateOf(flow) === verdict
+          ? [from.id, to.isDomain ?? to.id, namesOf(flow), serviceText(flow)].join()
+          : [],
       ),
     )
     const { tone, sign } = styleOf(verdict)
@@ -203,7 +210,7 @@ function unitNode(
     port === 0 ? protocol || 'any' : `${port}${protocol === 'tcp' ? '' : `/${protocol}`}`
   const notes = ['refused', 'observed', 'passed'].flatMap((verdict) => {
     const { tone, sign } = styleOf(verdict)
-    const ports = new Set(flows.filter((flow) => flow.verdict === verdict).map(portOf))
+    const ports = new Set(flows.filter((flow) => stateOf(flow) === verdict).map(portOf))
     return [...ports].map((port) => ({ text: `${sign}${port}`, ...(sign && { tone }) }))
   })
   return {

@@ -29,7 +29,11 @@ export function TrafficMap({
   return (
     <Graph
       name="Traffic map"
-      drawable={drawableTraffic({ links: linksOf(topology, units, connections), services, query })}
+      drawable={drawableTraffic({
+        links: linksOf(topology, units, connections, query),
+        services,
+        query,
+      })}
       fillsWindow={fillsWindow}
       selected={selected}
       legend={(graph) => <Legend graph={graph} />}
@@ -49,6 +53,7 @@ function Legend({ graph: { nodes, edges, omitted } }: { graph: TrafficGraph }) {
       {edges.some(({ tone }) => tone === 'warning') && (
         <span class="key warning">would be denied</span>
       )}
+      {edges.some(({ tone }) => tone === 'plain') && <span class="key">fixed</span>}
       {omitted.flows + omitted.boxes > 0 ? (
         <span>
           Not drawn: {counted(omitted.flows, 'flow')} and {counted(omitted.boxes, 'peer')}. Use a

@@ -2,9 +2,10 @@
 import { getDomain } from 'tldts-icann'
 import type { TopologyView } from '../../api/console-view.ts'
 import { namesOf } from '../../api/inspect-text.ts'
-import type { Connection, ContainerSummary, Peer } from '../../api/inspect-view.ts'
+import type { Connection, ContainerSummary, FlowContainer, Peer } from '../../api/inspect-view.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Query } from '../address.ts'
+import { matcher } from '../parts.tsx'
 import { keyOf } from '../peers.ts'
 import type { Node } from './model.ts'
 
@@ -65,7 +66,9 @@ export function linksOf(
   { balancers }: TopologyView,
   services: ReadonlyMap<string, Unit>,
   connections: readonly Connection[],
+  query: Query,
 ): readonly Link[] {
+  const running = new Map([...services.values()].map((unit) => [unit.id, unit]))
   const pools = new Map(
     balancers.flatMap((balancer) => balancer.pools).map((pool) => [pool.id, pool]),
   )
@@ -73,7 +76,9 @@ export function linksOf(
     (pools.get(pool)?.members ?? []).flatMap(({ container, state }) =>
       container && state === 'active' ? (services.get(keyOf(container)) ?? []) : [],
     )
-  const unitOf = (peer: Peer, role: 'client' | 'server') => {
+  const unitOf = (peer: Peer, role: 'client' | 'server', recorded: FlowContainer | undefined) => {
+    const former = peer.type === 'other' ? formerUnit(peer, recorded, query) : undefined
+    if (former !== undefined) return running.get(former.id) ?? former
     if (peer.type === 'container') return services.get(keyOf(peer)) ?? otherUnit(peer, role)
     // The VIP of a Swarm service is the service.
     const tasks =
@@ -84,22 +89,40 @@ export function linksOf(
     const { client, server, verdict, isUnattributed } = flow
     // The names of the address have their own links.
     if (isUnattributed) return []
-    const to = domainUnit(flow) ?? unitOf(server, 'server')
+    const from = unitOf(client, 'client', flow.fromContainer)
+    const domains = domainUnits(flow, query)
+    if (domains.length > 0) return domains.map((to) => ({ from, to, flow }))
+    const to = unitOf(server, 'server', flow.toContainer)
     const members =
       server.type === 'balancer' && verdict !== 'refused' ? membersOf(server.pool) : []
-    return [
-      { from: unitOf(client, 'client'), to, flow },
-      ...members.map((member) => ({ from: to, to: member })),
-    ]
+    return [{ from, to, flow }, ...members.map((member) => ({ from: to, to: member }))]
   })
 }
 
-function domainUnit(flow: Connection): Unit | undefined {
+/** Returns the unit of a service whose container has exited. */
+function formerUnit(
+  peer: Peer,
+  recorded: FlowContainer | undefined,
+  { by }: Query,
+): Unit | undefined {
+  if (recorded?.service === undefined) return undefined
+  const name = by === 'container' ? peer.name : recorded.service
+  const application = by === 'network' ? recorded.network : recorded.project
+  return { id: [application, name].join('/'), name, kind: '', application }
+}
+
+/** A connection may have been for any name of its address. A filter that matches some of them selects those. */
+function domainUnits(flow: Connection, { filter }: Query): readonly Unit[] {
   const { server, protocol, to } = flow
-  const name = protocol === 'dns' ? to : namesOf(flow).toSorted()[0]
-  if (server.type !== 'outside' || name === undefined) return undefined
-  const domain = getDomain(name, { validateHostname: false }) ?? name
-  return { id: `domain:${domain}`, name: domain, kind: 'outside', isDomain: true }
+  if (server.type !== 'outside') return []
+  const names = protocol === 'dns' ? [to] : namesOf(flow)
+  const matching = names.filter((name) => matcher(filter)(name))
+  const domains = (matching.length > 0 ? matching : names).map(
+    (name) => getDomain(name, { validateHostname: false }) ?? name,
+  )
+  return [...new Set(domains)]
+    .sort()
+    .map((name) => ({ id: `domain:${name}`, name, kind: 'outside', isDomain: true }))
 }
 
 /** Separate boxes for external clients and servers keep the arrows in one direction. */

@@ -4,6 +4,7 @@ import { Filter, Toolbar } from '../parts.tsx'
 import {
   ConnectionTable,
   chooseConnections,
+  Gaps,
   Incomplete,
   noConnections,
   TrafficFields,
@@ -17,6 +18,7 @@ export function Flows({ view, query }: PageProps) {
         <Filter value={query.filter} hint="Name, address, port, reason or host" />
         <TrafficFields query={query} />
       </Toolbar>
+      <Gaps view={view} query={query} />
       <ConnectionTable
         now={view.now}
         rows={chooseConnections(view, query)}

@@ -1,6 +1,6 @@
 /** The page that draws the traffic between containers, or the topology. */
 import { useMemo } from 'preact/hooks'
-import type { Connection } from '../../api/inspect-view.ts'
+import type { Connection, FlowContainer, Peer } from '../../api/inspect-view.ts'
 import { linkTo } from '../address.ts'
 import type { PageProps } from '../agent.ts'
 import { Graph } from '../map/graph.tsx'
@@ -8,7 +8,14 @@ import { topologyGraph } from '../map/topology-graph.ts'
 import { TrafficMap } from '../map/traffic-map.tsx'
 import { Filter, Select, Toolbar } from '../parts.tsx'
 import { endpointFinder, isRemoved } from '../peers.ts'
-import { chooseConnections, Incomplete, noConnections, TrafficFields } from '../traffic.tsx'
+import {
+  chooseConnections,
+  Gaps,
+  Incomplete,
+  isDenial,
+  noConnections,
+  TrafficFields,
+} from '../traffic.tsx'
 
 /** Renders the page. */
 export function NetworkMap({ view, query }: PageProps) {
@@ -76,25 +83,34 @@ function Traffic({ view, query }: PageProps) {
   const { topology } = view
   const { network, container } = query
   const endpointOf = useMemo(() => endpointFinder(topology), [topology])
+  const isShown = (flow: Connection) => {
+    const { client, src, fromContainer, server, dst, toContainer } = flow
+    // A program often exits because of a denial, and its service will need the entry again.
+    const isHidden = (peer: Peer, address: string, recorded: FlowContainer | undefined) =>
+      isRemoved(peer, address) && !(isDenial(flow) && recorded?.service !== undefined)
+    const hasHidden = isHidden(client, src, fromContainer) || isHidden(server, dst, toContainer)
+    return query.removed === 'show' || !hasHidden
+  }
   const isSelected = ({ client, src, server, dst }: Connection) =>
-    (query.removed === 'show' || !(isRemoved(client, src) || isRemoved(server, dst))) &&
     (!container || client.name === container || server.name === container) &&
     (!network ||
       [endpointOf(client, src), endpointOf(server, dst)].some(
         (endpoint) => endpoint?.bridge === network,
       ))
-  const connections = chooseConnections(view, query).filter(isSelected)
+  const connections = chooseConnections(view, query).filter(isShown).filter(isSelected)
   if (connections.length === 0)
     return (
       <>
         <p class="notice">{noConnections(query)} The map shows the topology instead.</p>
         <Topology view={view} query={query} />
+        <Gaps view={view} query={query} />
         <Incomplete traffic={view.traffic} />
       </>
     )
   return (
     <>
       <TrafficMap topology={topology} connections={connections} query={query} fillsWindow />
+      <Gaps view={view} query={query} />
       <Incomplete traffic={view.traffic} />
     </>
   )

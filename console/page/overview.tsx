@@ -4,11 +4,11 @@ import { linkTo } from '../address.ts'
 import type { PageProps, View } from '../agent.ts'
 import { ContainerLink } from '../links.tsx'
 import { counted } from '../parts.tsx'
-import { ConnectionTable, chooseConnections, rangeOf } from '../traffic.tsx'
+import { ConnectionTable, chooseConnections, Gaps, rangeOf } from '../traffic.tsx'
 import { MissingReports } from './hosts.tsx'
 
 /** Renders the page. */
-export function Overview({ view, query }: PageProps) {
+export function Overview({ view, query, isStale }: PageProps) {
   const { hosts, topology } = view
   const problems = problemsOf(view)
   const range = rangeOf(query)
@@ -16,7 +16,7 @@ export function Overview({ view, query }: PageProps) {
   const figures = [
     [
       linkTo('hosts'),
-      `${hosts.filter(({ isAlive }) => isAlive).length} of ${hosts.length}`,
+      `${isStale ? '?' : hosts.filter(({ isAlive }) => isAlive).length} of ${hosts.length}`,
       'Agents running',
     ],
     [
@@ -31,6 +31,7 @@ export function Overview({ view, query }: PageProps) {
     <>
       <h1>Overview</h1>
       {problems.length === 0 ? (
+        !isStale &&
         hosts.every(({ report }) => report) && (
           <p class="notice good">
             <strong>No problems.</strong> All hosts are healthy.
@@ -58,6 +59,7 @@ export function Overview({ view, query }: PageProps) {
         ))}
       </div>
       <h2>Recently denied</h2>
+      <Gaps view={view} query={query} />
       <ConnectionTable
         now={view.now}
         rows={denied.slice(0, 5)}
