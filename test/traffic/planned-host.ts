@@ -26,9 +26,23 @@ export function serviceSourcesOf(
 ): ServiceSources {
   const ofEndpoint = (id: string) =>
     existing.find(({ networks }) => networks.some(({ endpoint }) => endpoint === id))
-  const records = { existing, deleted: [], ofEndpoint, rememberedOf: () => ({}) }
+  const records = {
+    existing,
+    deleted: [],
+    ofEndpoint,
+    rememberedOf: () => ({}),
+    amendedOf: () => ({}),
+    projects: { servicesOf: () => [] },
+  }
   const selector = selectorOf(store, names)
-  return { store, hostId: 'h1', names, settings: {}, selector, containers: { records } }
+  return {
+    store,
+    hostId: 'h1',
+    names,
+    settings: {},
+    selector,
+    containers: { records, amendments: { latestOf: () => undefined } },
+  }
 }
 
 const networks = { shop_default: '10.1.0', edge: '10.2.0' } as const
