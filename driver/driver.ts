@@ -103,7 +103,7 @@ export interface Driver {
 /** Starts the background work. The sockets are separate (sockets.ts), because they open before the store. */
 export async function startDriver(scope: Scope, dependencies: DriverDependencies): Promise<Driver> {
   const { settings, store, hostId: host, links, client, access, timers, liveness } = dependencies
-  const { openContainer, sandboxes, readSandbox } = access
+  const { openContainer, sandboxes, readSandbox, hostsFiles: files } = access
   await ensureHost(store, host)
   const driver = basename(settings.pluginSocket, '.sock')
   const isManaged = settings.managedSocket !== undefined
@@ -114,7 +114,6 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   const state = createState(scope, dependencies, names, ports)
   const engine = new KnownEngine(scope, join(settings.stateDir, 'docker-engine'))
   const { stateDir, dockerSocket } = settings
-  const files = access.hostsFiles
   const sources = { state, docker, engine, stateDir, dockerSocket, root: files.root }
   const containers = startContainers(scope, { ...access, ...sources, dns: () => engineDns })
   const nameSync = new NameSync(scope, {

@@ -200,10 +200,10 @@ export class Amendments {
   #decide(examined: Examined, checksStart: boolean): Change['decisions'] {
     const { state, records, examiner, dns } = this.#dependencies
     const { container, exposure } = examined
-    return exposure.interfaces.flatMap(({ id = '', network: name }): Change['decisions'] => {
+    return exposure.interfaces.flatMap(({ id, network: name }): Change['decisions'] => {
       const network = state.store.get('network', id)
-      const attachment = attachmentOn(container, id, name)
-      const existing = state.store.get('endpoint', attachment?.endpoint ?? '')
+      const attachment = network && attachmentOn(container, network.id, name)
+      const existing = state.store.get('endpoint', attachment?.endpoint)
       if (network === undefined || (existing === undefined && !checksStart)) return []
       const options = (attachment && examiner.optionsOf(attachment)) ?? {}
       const remembered = records.rememberedOf(container, name)
@@ -218,7 +218,7 @@ export class Amendments {
     })
   }
 
-  /** Returns an endpoint like the one that a stopped container will get. Only the IP versions of its addresses count. */
+  /** Returns an endpoint like the next one of a stopped container. Only the IP versions of its addresses count. */
   #nextEndpoint(container: Container, { id: network, subnets, subnets6 }: Network): Endpoint {
     const { state, dns } = this.#dependencies
     const addresses = { address: subnets[0]?.subnet, address6: subnets6[0]?.subnet }

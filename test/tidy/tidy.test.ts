@@ -59,6 +59,7 @@ const packages: Record<string, readonly string[]> = {
   zod: [
     'migrations/',
     'topology/',
+    'api/amendment.ts',
     'api/operation.ts',
     'api/request.ts',
     'driver/request.ts',
