@@ -75,7 +75,7 @@ export interface DenialRow extends Denial {
   /** The client, and the server with its port, as a user would name them. */
   readonly from: string
   readonly to: string
-  /** Set if only observe mode has let the traffic pass. The suggestion then has its entry. */
+  /** Set if only observe mode has let the traffic pass. Its entry belongs to the suggestion. */
   readonly isObserved: boolean
   readonly isByBothLists: boolean
   /** The name of the other decision whose lists are needed too. */

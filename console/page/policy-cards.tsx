@@ -81,7 +81,7 @@ function Verdict({ denial: { isObserved, isByBothLists, count, unit } }: { denia
 
 function Remedy({ denial }: { denial: DenialRow }) {
   const { from, to, command, isObserved, lacksPort, warning, alsoIn } = denial
-  if (isObserved) return <>Enforce the suggestion below.</>
+  if (isObserved) return <>See the suggestion below.</>
   const remarks = [
     lacksPort && 'A lookup has no port, so check 443.',
     warning,

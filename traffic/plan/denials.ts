@@ -75,6 +75,16 @@ export function denialTest(sources: ServiceSources): (line: Line) => boolean {
   }
 }
 
+/** Returns false if a line has only the containers of other projects, so that its lists need not be read. */
+export function mayConcern(
+  { fromContainer, toContainer, deniedBy }: Line,
+  project: string,
+): boolean {
+  const isHidden = toContainer === undefined && deniedBy?.includes('ingress') === true
+  const ends = [fromContainer, toContainer].filter((end) => end !== undefined)
+  return isHidden || ends.length === 0 || ends.some((end) => (end.project ?? '') === project)
+}
+
 /** Returns what the lists still lack for some lines. */
 export function findLacks(services: Services, lines: readonly Line[]): readonly Lack[] {
   return lines.flatMap((line) =>
@@ -249,16 +259,7 @@ export interface Offer {
 
 /** Combines the lacks by entry, in the order of the services. */
 export function offersOf(services: Services, lacks: readonly Lack[]): readonly Offer[] {
-  const all = lacks.flatMap((lack) => lack.needs.map((need) => ({ lack, need })))
-  const listOf = ({ owner, direction }: Need) => `${keyOf(owner)} ${direction}`
-  const nameOf = (need: Need) =>
-    need.entry.peer.kind === 'dns' ? `${listOf(need)} ${need.entry.peer.name}` : ''
-  // The entry of a connection also allows its lookup.
-  const connected = new Set(all.flatMap(({ need }) => (need.isLookup ? [] : nameOf(need))))
-  const needed = withMergedClients(
-    all.filter(({ need }) => !need.isLookup || !connected.has(nameOf(need))),
-  )
-  return [...groupBy(needed, ({ need }) => `${listOf(need)} ${formatEntry(need.entry)}`)]
+  return [...groupByEntry(lacks)]
     .sort(([a], [b]) => compare(a, b))
     .flatMap(([, same]) =>
       same.slice(0, 1).map(({ need }) => {
@@ -268,17 +269,37 @@ export function offersOf(services: Services, lacks: readonly Lack[]): readonly O
     )
 }
 
-/** Lists the offers of one project. The allowance of a client also adds the entry of its server. */
+/** Returns the number of a project's offers. */
+export function countOffers(lacks: readonly Lack[]): number {
+  return groupByEntry(withoutMirrors(lacks)).size
+}
+
+function groupByEntry(lacks: readonly Lack[]) {
+  const all = lacks.flatMap((lack) => lack.needs.map((need) => ({ lack, need })))
+  const listOf = ({ owner, direction }: Need) => `${keyOf(owner)} ${direction}`
+  const nameOf = (need: Need) =>
+    need.entry.peer.kind === 'dns' ? `${listOf(need)} ${need.entry.peer.name}` : ''
+  // The entry of a connection also allows its lookup.
+  const connected = new Set(all.flatMap(({ need }) => (need.isLookup ? [] : nameOf(need))))
+  const needed = withMergedClients(
+    all.filter(({ need }) => !need.isLookup || !connected.has(nameOf(need))),
+  )
+  return groupBy(needed, ({ need }) => `${listOf(need)} ${formatEntry(need.entry)}`)
+}
+
+/** Lists the offers of one project. */
 export function projectOffers(services: Services, lacks: readonly Lack[]): readonly Offer[] {
+  return offersOf(services, withoutMirrors(lacks))
+}
+
+/** The allowance of a client also adds the entry of its server. */
+function withoutMirrors(lacks: readonly Lack[]): readonly Lack[] {
   const mirrored = new Set(
     lacks.flatMap(({ line, direction, needs }) =>
       direction === 'egress' && needs.some(({ other }) => other) ? [line] : [],
     ),
   )
-  return offersOf(
-    services,
-    lacks.filter(({ line, direction }) => direction === 'egress' || !mirrored.has(line)),
-  )
+  return lacks.filter(({ line, direction }) => direction === 'egress' || !mirrored.has(line))
 }
 
 /** A public server has too many clients to list, as in an observation. */

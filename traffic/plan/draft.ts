@@ -7,10 +7,11 @@ import {
   EntryError,
   formatEntry,
   type PolicyEntry,
+  parseEntry,
 } from '../../topology/policy/entry.ts'
-import { findExcess, formatList, limits, parseWords } from '../../topology/policy/list.ts'
+import { findExcess, isReference, limits, parseWords } from '../../topology/policy/list.ts'
 import { expandList } from '../../topology/policy/stored.ts'
-import { allows, findWidening, type Need, parseAll } from './need.ts'
+import { allows, findWidening, type Need } from './need.ts'
 import { keyOf, type Service, type Services } from './services.ts'
 
 /** Returns the canonical words of a list, which may be empty. @throws EntryError */
@@ -25,7 +26,10 @@ export class DraftList {
   readonly added: { readonly entry: string; readonly reason: string }[] = []
   readonly #services: Services
   readonly #direction: Direction
-  #expanded: readonly string[]
+  readonly #expanded = new Map<string, PolicyEntry>()
+  #entries: readonly PolicyEntry[] = []
+  /** The length of its label. */
+  #length: number
 
   /** @throws EntryError */
   constructor(services: Services, direction: Direction, written: readonly string[]) {
@@ -33,12 +37,13 @@ export class DraftList {
     this.kept = words.length === 0 ? [] : written
     this.#services = services
     this.#direction = direction
-    this.#expanded = expandList(services.sources.store, words, direction)
+    this.#length = this.kept.join(' ').length
+    this.#gain(expandList(services.sources.store, words, direction))
   }
 
   /** All entries, with the stored lists expanded. */
   get entries(): readonly PolicyEntry[] {
-    return parseAll(this.#expanded, this.#direction)
+    return this.#entries
   }
 
   get words(): readonly string[] {
@@ -51,13 +56,17 @@ export class DraftList {
 
   /** Adds a canonical word. Returns the limit that the list would exceed instead. @throws EntryError */
   push(word: string, reason: string): string | undefined {
-    const expanded = [...new Set([...this.#expanded, ...this.expand(word)])]
-    const excess =
-      formatList([...this.words, word]).length > limits.characters
-        ? `a label can have at most ${limits.characters} characters; move entries to a stored list with midonet policy set`
-        : findExcess(expanded)
+    const gained = isReference(word) ? this.expand(word) : [word]
+    const length = this.#length + Number(this.#length > 0) + word.length
+    if (length > limits.characters)
+      return `a label can have at most ${limits.characters} characters; move entries to a stored list with midonet policy set`
+    const isLong = this.#expanded.size + gained.length > limits.entries
+    const excess = isLong
+      ? findExcess([...new Set([...this.#expanded.keys(), ...gained])])
+      : undefined
     if (excess !== undefined) return excess
-    this.#expanded = expanded
+    this.#length = length
+    this.#gain(gained)
     this.added.push({ entry: word, reason })
     return undefined
   }
@@ -66,6 +75,11 @@ export class DraftList {
   expand(word: string): readonly string[] {
     const { store } = this.#services.sources
     return expandList(store, parseWords([word], this.#direction), this.#direction)
+  }
+
+  #gain(texts: readonly string[]): void {
+    for (const text of texts) this.#expanded.set(text, parseEntry(text, this.#direction))
+    this.#entries = [...this.#expanded.values()]
   }
 }
 

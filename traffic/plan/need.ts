@@ -112,9 +112,15 @@ export function findWidening(
   need: Need,
 ): string | undefined {
   const { entry } = need
-  if (entry.peer.kind !== 'dns' || need.isLookup) return undefined
-  const strict = { ...need, mayPassCheck: false }
-  const narrow = entries.find((one) => !passes(one, strict) && hasPeer(services, one, need))
+  const { peer } = entry
+  if (peer.kind !== 'dns' || need.isLookup) return undefined
+  const narrow = entries.find(
+    (one) =>
+      one.peer.kind === 'dns' &&
+      matchesName(one.peer.name, peer.name) &&
+      !passes(one, { ...need, mayPassCheck: false }) &&
+      hasPeer(services, one, need),
+  )
   return narrow && `${formatEntry(entry)} ends the TLS server name check of ${formatEntry(narrow)}.`
 }
 

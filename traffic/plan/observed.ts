@@ -28,18 +28,24 @@ const protocols = ['tcp', 'udp', 'sctp'] as const
 export interface Observed {
   readonly records: readonly ServiceRecord[]
   readonly published: DeclaredService['published']
-  /** The denials of all services since the observation has started. */
-  readonly lacks: readonly Lack[]
+  /** The result of `deniedClients`. */
+  readonly denied: ReadonlyMap<string, readonly Need[]>
   readonly needOf: NeedFinder
 }
 
-/** Returns the denials since the start of some observations. */
-export function lacksDuring(
+/** Returns the connections that their clients' lists have denied during some observations, by the key of the server. */
+export function deniedClients(
   observations: readonly Observation[],
   lacks: readonly Lack[],
-): readonly Lack[] {
+): Observed['denied'] {
   const startMs = Math.min(...observations.map(({ firstMs }) => firstMs))
-  return lacks.filter(({ line }) => Date.parse(line.last) >= startMs)
+  const needs = lacks
+    .filter(
+      ({ line, direction, other }) => other && direction === 'egress' && line.verdict === 'refused',
+    )
+    .filter(({ line }) => Date.parse(line.last) >= startMs)
+    .flatMap((lack) => lack.needs)
+  return groupBy(needs, ({ other }) => (other ? keyOf(other.service) : ''))
 }
 
 /** Returns the ports that a service publishes. An observation outlives the containers. */
@@ -81,7 +87,7 @@ export function addObserved(own: DraftService, observed: Observed): void {
     servers,
     all('lookups').filter((name) => !isResolved(name)),
   )
-  addDeniedClients(own, observed.lacks)
+  addDeniedClients(own, observed.denied.get(keyOf(owner)) ?? [])
   noteManyDomains(own, servers)
   for (const direction of directions)
     if (own.lists[direction]?.kept.includes('any'))
@@ -173,24 +179,21 @@ function asRanges(entries: readonly PolicyEntry[]): readonly PolicyEntry[] {
 }
 
 /** A client whose own list denies it never arrives, so the observation lacks it. */
-function addDeniedClients(own: DraftService, lacks: readonly Lack[]): void {
-  const key = keyOf(own.service)
-  for (const { line, direction, needs } of lacks)
-    for (const need of direction === 'egress' && line.verdict === 'refused' ? needs : []) {
-      const { owner: client, other } = need
-      const mirror =
-        other && keyOf(other.service) === key ? mirrorOf(own.services, need, other) : undefined
-      if (mirror === undefined) continue
-      if (own.add(mirror, 'denied by its own list') !== undefined)
-        own.note(fullNote.code, fullNote.message)
-      const entry = formatEntry(need.entry)
-      const project = client.project === own.service.project ? undefined : client.project
-      const remedy =
-        client.project === ''
-          ? `Add ${entry} to that list.`
-          : `Run: ${allowCommand({ service: client.name, direction, entry }, project)}`
-      own.note('denied-client', `The egress list of ${client.name} denies it. ${remedy}`)
-    }
+function addDeniedClients(own: DraftService, needs: readonly Need[]): void {
+  for (const need of needs) {
+    const { owner: client, direction, other } = need
+    const mirror = other && mirrorOf(own.services, need, other)
+    if (mirror === undefined) continue
+    if (own.add(mirror, 'denied by its own list') !== undefined)
+      own.note(fullNote.code, fullNote.message)
+    const entry = formatEntry(need.entry)
+    const project = client.project === own.service.project ? undefined : client.project
+    const remedy =
+      client.project === ''
+        ? `Add ${entry} to that list.`
+        : `Run: ${allowCommand({ service: client.name, direction, entry }, project)}`
+    own.note('denied-client', `The egress list of ${client.name} denies it. ${remedy}`)
+  }
 }
 
 /** A mail server or a feed reader contacts another domain next time. */

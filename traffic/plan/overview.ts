@@ -150,7 +150,10 @@ function listsFor(services: Services, offers: readonly Offer[]): Pick<Decision, 
       return added.length === 0 ? [] : { service: service.name, direction, kept, added: entries }
     }),
   )
-  return { lists, notes }
+  const warnings = draft
+    .list()
+    .flatMap(({ service, notes: own }) => own.map(({ message }) => `${service.name}: ${message}`))
+  return { lists, notes: [...notes, ...warnings] }
 }
 
 function idOf({ need, denial, lacks }: Offer): string {

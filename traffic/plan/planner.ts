@@ -31,12 +31,19 @@ import {
   findLacks,
   type Lack,
   type Line,
+  mayConcern,
   offersOf,
   otherServerNote,
   projectOffers,
 } from './denials.ts'
 import { Draft, type DraftService } from './draft.ts'
-import { addObserved, findUnobserved, lacksDuring, type Observed, publishedOf } from './observed.ts'
+import {
+  addObserved,
+  deniedClients,
+  findUnobserved,
+  type Observed,
+  publishedOf,
+} from './observed.ts'
 import { type Service, type ServiceSources, Services } from './services.ts'
 import type { Use } from './usage.ts'
 
@@ -77,8 +84,11 @@ function planOf(sources: ServiceSources, request: PlanRequest, records: Records)
     ({ name }) => name,
   )
   const services = new Services(sources, project, request.services)
-  const lacks = findLacks(services, records.lines)
-  const known = { needOf: needFinder(lacks), lacks: lacksDuring(observations, lacks) }
+  const lacks = findLacks(
+    services,
+    records.lines.filter((line) => mayConcern(line, project)),
+  )
+  const known = { needOf: needFinder(lacks), denied: deniedClients(observations, lacks) }
   const draft = new Draft(services)
   const own = new Map<string, DraftService>()
   const observed = new Map<DraftService, Observed>()

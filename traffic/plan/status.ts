@@ -1,7 +1,7 @@
 /** The notes of `midonet status` about the projects that need a decision. */
 import { groupBy } from '../../topology/group-by.ts'
 import { compare } from '../entries.ts'
-import { findLacks, type Line, otherServerNote, projectOffers } from './denials.ts'
+import { countOffers, findLacks, type Line, otherServerNote } from './denials.ts'
 import { type ServiceSources, Services } from './services.ts'
 
 /** The time for which a denial is new. */
@@ -25,8 +25,7 @@ function describeDenied(sources: ServiceSources, lines: readonly Line[]): readon
     .sort(([a], [b]) => compare(a, b))
     .flatMap(([project, lacks]) => {
       const others = lacks.filter(({ obstacle }) => obstacle === otherServerNote.code)
-      const count =
-        projectOffers(services, lacks).length + new Set(others.map(({ owner }) => owner)).size
+      const count = countOffers(lacks) + new Set(others.map(({ owner }) => owner)).size
       if (project === '' || count === 0) return []
       if (services.list(project).every(({ state }) => state === 'absent')) return []
       const denials = count === 1 ? '1 new denial' : `${count} new denials`

@@ -3,9 +3,9 @@ import { directions } from '../../topology/policy/entry.ts'
 import type { Observation } from '../observation/observation.ts'
 import { type ListPlanner, latestSettings } from '../observation/suggest.ts'
 import { needFinder } from './allow.ts'
-import { findLacks, type Line } from './denials.ts'
+import { findLacks, type Line, mayConcern } from './denials.ts'
 import { DraftService } from './draft.ts'
-import { addObserved, findUnobserved, lacksDuring, publishedOf } from './observed.ts'
+import { addObserved, deniedClients, findUnobserved, publishedOf } from './observed.ts'
 import { type ServiceSources, Services } from './services.ts'
 
 /** Returns the planner of the lists in some observations. */
@@ -15,9 +15,17 @@ export function listPlanner(
   lines: readonly Line[],
 ): ListPlanner {
   const services = new Services(sources)
-  const all = findLacks(services, lines)
+  const projects = [
+    ...new Set(
+      observations.flatMap((one) => [...one.services.values()].map(({ project }) => project)),
+    ),
+  ]
+  const all = findLacks(
+    services,
+    lines.filter((line) => projects.some((project) => mayConcern(line, project))),
+  )
   const needOf = needFinder(all)
-  const lacks = lacksDuring(observations, all)
+  const denied = deniedClients(observations, all)
   const isComplete = observations.every(({ losses }) => losses.size === 0)
   return (name, records, network) => {
     const service = services.get(records[0]?.project ?? '', name)
@@ -32,7 +40,7 @@ export function listPlanner(
         .endpointsOf(service)
         .some((one) => one.network === attachment?.network.id && one.publications.length > 0)
     const published = isPublishedHere ? publishedOf(services, service, records) : []
-    const observed = { records, published, lacks, needOf }
+    const observed = { records, published, denied, needOf }
     addObserved(own, observed)
     const idle = directions.flatMap((direction) => findUnobserved(own, direction, observed))
     if (isComplete && idle.length > 0)

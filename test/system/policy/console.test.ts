@@ -30,6 +30,7 @@ test.before(async (t) => {
     ...proxyDns,
   )
   await engine.sleeper('app', withPolicy('shop', { egress: 'db api.example.com:80' }), ...proxyDns)
+  await engine.mustDocker('exec', 'db', 'httpd')
   const targets = ['db 80', 'api.example.com 80', 'api.example.com 81', 'secret.example.com 80']
   for (const target of [...targets, `${longName} 80`])
     await engine.exec('app', 'nc', '-w', '1', ...target.split(' '))
