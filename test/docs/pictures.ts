@@ -21,6 +21,8 @@ const manual = [
   { name: 'map', address: 'map', width: 1200, height: 560, colorScheme: 'light' },
   { name: 'policies', address: 'policies', width: 1000, height: 760, colorScheme: 'light' },
 ] as const
+/** The pages that appear after their first render. */
+const ready: Readonly<Record<string, string>> = { map: '.map > :first-child', policies: 'main h2' }
 const pages = 'overview map flows policies why networks hosts groups balancers'.split(' ')
 const review = pages.flatMap((address) =>
   (
@@ -64,7 +66,7 @@ async function takePictures(engine: Engine): Promise<void> {
       await page.emulateMedia({ colorScheme })
       await page.goto(`${url.origin}/#/${address}`)
       await page
-        .locator(address.startsWith('map') ? '.map > :first-child' : 'main > *')
+        .locator(ready[address] ?? 'main > *')
         .first()
         .waitFor()
       await sleep(500)

@@ -44,7 +44,7 @@ const excluded: Readonly<Record<string, RegExp>> = {
   driver: /^(simulator|datapath\/(?!link|linux))/,
   gateway: /^(simulator|api|datapath\/(?!link|linux))/,
   // A browser runs it.
-  console: /^(?!console|api|topology|traffic\/entries)/,
+  console: /^(?!console|api|topology|text\/duration)/,
 }
 
 /** The third-party packages, each with the files or folders that may import it. */

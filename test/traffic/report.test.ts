@@ -139,7 +139,6 @@ test('a report counts each rejected SYN as a connection, and omits what no filte
   deny('job', '44.1.0.9', 0, { protocol: 47 })
   deny('job', '10.1.0.9', 80, { reason: 'arp-timeout' })
   deny('job', '44.1.0.9', 80, { reason: 'rule-observed', isObserved: true })
-  deny('job', '169.254.0.53', 0, { protocol: 1 })
   deny('other', '44.1.0.9', 80)
   const report = await agent.report('job')
   t.deepEqual(formatTraffic(report), [

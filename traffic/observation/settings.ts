@@ -88,7 +88,7 @@ export function canOverride({ compose }: ServiceSettings): boolean {
   return isAtLeast(compose, '2.24.4') ?? true
 }
 
-/** Returns whether a container may be of one of the `jobs` that came with Compose 5.6, whose labels do not show that. */
+/** Returns whether a container may be of one of the `jobs` of Compose 5.6. Its labels do not show that. */
 export function mayBeJob({ compose = '', isOneOff }: ServiceSettings): boolean {
   return isOneOff === true && isAtLeast(compose, '5.6.0') === true
 }

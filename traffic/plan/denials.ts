@@ -167,7 +167,7 @@ function endOf(
   return { service, container: name, attachment: former }
 }
 
-/** Finds the server behind a published port or a VIP of Swarm. A request that its client's list denies never gets there. */
+/** Finds the server behind a published port or a VIP of Swarm, which a denied request has not reached. */
 function findHidden(services: Services, line: Line): Other | undefined {
   const { store, hostId } = services.sources
   const { dst, port, protocol, ingressEntry } = line

@@ -59,7 +59,7 @@ export class DraftList {
     const gained = isReference(word) ? this.expand(word) : [word]
     const length = this.#length + Number(this.#length > 0) + word.length
     if (length > limits.characters)
-      return `a label can have at most ${limits.characters} characters; move entries to a stored list with midonet policy set`
+      return `a label can have at most ${limits.characters} characters; store some with midonet policy set`
     const isLong = this.#expanded.size + gained.length > limits.entries
     const excess = isLong
       ? findExcess([...new Set([...this.#expanded.keys(), ...gained])])

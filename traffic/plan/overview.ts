@@ -125,7 +125,7 @@ function listsFor(services: Services, offers: readonly Offer[]): Pick<Decision, 
     const written = (lacks[0]?.attachment?.lists ?? owner.lists)?.written
     if (written === undefined) {
       notes.push(
-        `${owner.name}: It has no container, so its lists are unknown. Add ${withUsualPort(denial)} to its ${direction} list.`,
+        `${owner.name}: It has no container. Add ${withUsualPort(denial)} to its ${direction} list.`,
       )
       continue
     }
