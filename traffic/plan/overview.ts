@@ -125,7 +125,7 @@ function listsFor(services: Services, offers: readonly Offer[]): Pick<Decision, 
     const written = (lacks[0]?.attachment?.lists ?? owner.lists)?.written
     if (written === undefined) {
       notes.push(
-        `${owner.name}: It has no container, so its lists are unknown. Add ${withUsualPort(denial)} to its ${direction} list.`,
+        `${owner.name}: It has no container. Add ${withUsualPort(denial)} to its ${direction} list.`,
       )
       continue
     }
@@ -150,7 +150,10 @@ function listsFor(services: Services, offers: readonly Offer[]): Pick<Decision, 
       return added.length === 0 ? [] : { service: service.name, direction, kept, added: entries }
     }),
   )
-  return { lists, notes }
+  const warnings = draft
+    .list()
+    .flatMap(({ service, notes: own }) => own.map(({ message }) => `${service.name}: ${message}`))
+  return { lists, notes: [...notes, ...warnings] }
 }
 
 function idOf({ need, denial, lacks }: Offer): string {
