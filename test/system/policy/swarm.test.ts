@@ -37,7 +37,8 @@ test.serial('services are peers by name, through their VIPs and their tasks', as
     await swarm.close()
   })
   await upstream.listen(...swarm.resolver)
-  await near.outside('ip', 'address', 'add', '44.1.0.1/32', 'dev', 'lo')
+  for (const address of ['44.1.0.1', '44.1.0.2'])
+    await near.outside('ip', 'address', 'add', `${address}/32`, 'dev', 'lo')
   await outside.serve(443)
 
   await swarm.createNetwork('net', '10.110.0.0/24')
@@ -116,7 +117,7 @@ test.serial('services are peers by name, through their VIPs and their tasks', as
   t.regex((await near.midonet('flows', '--denied', 'app')).stdout, / other +tcp 80/)
 
   const connect = (name: string) => inTask(near, 'app', 'nc', '-w', '2', name, '443', '-e', 'true')
-  t.not((await connect('44.1.0.1')).code, 0)
+  t.not((await connect('44.1.0.2')).code, 0)
   t.like(await connect('api.example.com'), { code: 0 })
   t.not((await connect('secret.example.com')).code, 0)
   t.false(upstream.names.includes('secret.example.com'))
