@@ -115,7 +115,8 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   const engine = new KnownEngine(scope, join(settings.stateDir, 'docker-engine'))
   const { stateDir, dockerSocket } = settings
   const sources = { state, docker, engine, stateDir, dockerSocket, root: files.root }
-  const containers = startContainers(scope, { ...access, ...sources, dns: () => engineDns })
+  const getDns = (): EngineDns => engineDns
+  const containers = startContainers(scope, { ...access, ...sources, dns: getDns })
   const nameSync = new NameSync(scope, {
     state,
     docker,
@@ -127,13 +128,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   })
   new Takeovers(scope, state, liveness)
   const dns = new AttachmentNames(scope, state, sandboxes, liveness)
-  const engineDns: EngineDns = new EngineDns(scope, {
-    store,
-    host,
-    docker,
-    containers,
-    dockerSocket,
-  })
+  const engineDns = new EngineDns(scope, { store, host, docker, containers, dockerSocket })
   answerUnrouted(scope, { ...access, store, docker, containers, engineDns })
   const hasRemovedSandbox = findRemovedSandboxes(scope, state, docker, readSandbox)
   const reconciler = new Reconciler(scope, {
