@@ -39,6 +39,7 @@ import {
   benchVipCost,
 } from './guest.ts'
 import { benchHosts } from './hosts.ts'
+import { benchLockDown } from './lock-down.ts'
 import { benchLookups } from './lookups.ts'
 import { benchMasks } from './masks.ts'
 import { benchOpenStack } from './openstack.ts'
@@ -116,6 +117,7 @@ const benches: readonly Bench[] = [
   { names: ['policy'], needs: ['packages'], run: benchPolicy },
   { names: ['lookups'], needs: ['packages'], run: benchLookups },
   { names: ['dns-pauses'], needs: ['packages'], run: benchDnsPauses },
+  { names: ['lock-down'], needs: ['packages', 'conda-compose'], run: benchLockDown },
   { names: ['tls'], needs: ['packages', 'proxy-packages'], run: benchTls },
   { names: ['stored-lists'], needs: ['packages'], run: benchStoredLists },
   { names: ['sandbox'], needs: ['packages'], run: benchSandbox },

@@ -99,7 +99,9 @@ export async function allow(session: Session, allowances: readonly Allowance[]):
     .map(({ name }) => name)
     .filter((name) => project.containers.some((one) => serviceOf(one) === name))
   say(
-    ...(changed.length > 0 ? changed : amended).flatMap(describeAdded),
+    ...(changed.length > 0 ? changed : amended)
+      .toSorted(namedFirst(allowances))
+      .flatMap(describeAdded),
     ...(recreated.length > 0
       ? [`No container was restarted. The next "up" recreates ${recreated.join(', ')}.`]
       : []),
@@ -182,6 +184,12 @@ async function amend(
     for (const name of done) await send(name, former.get(name))
     throw error
   }
+}
+
+function namedFirst(allowances: readonly Allowance[]) {
+  const rankOf = ({ name }: PlannedService) =>
+    Number(!allowances.some(({ service }) => service === name))
+  return (a: PlannedService, b: PlannedService) => rankOf(a) - rankOf(b)
 }
 
 function describeAdded(service: PlannedService): readonly string[] {

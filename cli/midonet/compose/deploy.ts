@@ -1,6 +1,7 @@
 /** The steps of a change: its announcement, the files, the containers, and the way back after a failure. */
 import { isDeepStrictEqual } from 'node:util'
 import { join as shellLine } from 'shlex'
+import type { ContainerSummary } from '../../../api/inspect-view.ts'
 import { errorMessage } from '../../../values/error.ts'
 import type { Client } from '../../client.ts'
 import { CommandError } from '../error.ts'
@@ -9,7 +10,6 @@ import { withSidecars } from './config.ts'
 import type { Coverage } from './coverage.ts'
 import { type ConsentOptions, consents, counted, describeChange, say } from './dialog.ts'
 import { isOn, nameOf, serviceOf } from './docker.ts'
-import { readPolicies } from './lists.ts'
 import { findOutdated } from './pending.ts'
 import { type Project, projectsBeside } from './project.ts'
 import { checkSidecars, findMoving, recreate, release } from './recreate.ts'
@@ -28,10 +28,11 @@ const signals: readonly NodeJS.Signals[] = ['SIGHUP', 'SIGINT', 'SIGTERM']
 
 /** Returns the hosts of a project if it also runs on others. This command cannot deploy there. */
 export async function findHosts({ client, project }: Session): Promise<readonly string[]> {
-  const policies = await readPolicies(client, project.name)
-  const hosts = [...new Set(policies.map(({ host }) => host))].sort()
+  const all = (await client.call('GET', '/containers?all=true')) as readonly ContainerSummary[]
+  const own = all.filter((one) => one.project === project.name)
+  const hosts = [...new Set(own.map(({ host }) => host))].sort()
   const local = new Set(project.engine.containers.map(nameOf))
-  const isRemote = policies.length > 0 && policies.every(({ container }) => !local.has(container))
+  const isRemote = own.length > 0 && own.every(({ name }) => !local.has(name))
   return hosts.length > 1 || isRemote ? hosts : []
 }
 
@@ -59,8 +60,7 @@ export async function deploy(
       services.length > 0 ? ' Volumes are kept, but files outside of volumes are lost.' : ''
     say(`This ${new Intl.ListFormat('en').format(actions)}.${loss}`)
   }
-  if (actions.length > 0 ? !(await consents(change, options, 'Continue?')) : options.dryRun)
-    return false
+  if (!(await consents(change, options, actions.length > 0 ? 'Continue?' : undefined))) return false
   writeChange(project, change)
   if (isManual) {
     await release(client, project.name, project.config, change.config)
@@ -104,7 +104,7 @@ export function describeManual(
   const moving = findMoving(project, config, engine.networks).map(({ Name }) => Name)
   const command = compose.commandFor(list, nameOption)
   const removal = isStack
-    ? [`docker stack rm ${name}`]
+    ? [`docker stack rm ${name}`, ...moving.map(awaitRemoval)]
     : [`${command} stop`, shellLine(['docker', 'network', 'rm', ...moving])]
   const steps = [
     ...(moving.length > 0 ? removal : []),
@@ -122,6 +122,11 @@ export function describeManual(
     ? `${name} is a stack, so run`
     : `${name} runs on ${hosts.join(', ')}. Copy the files to each host, and run there`
   return [`The files are written, but not deployed. ${place}:`, ...steps.map((step) => `  ${step}`)]
+}
+
+/** Swarm removes a network some time after its stack. */
+function awaitRemoval(network: string): string {
+  return `while ${shellLine(['docker', 'network', 'inspect', network])} >/dev/null 2>&1; do sleep 1; done`
 }
 
 /** Returns the sentences about the files that every command prints. */

@@ -157,7 +157,7 @@ export function checkFiles({ paths }: FileList): void {
   if (missing !== undefined) throw new CommandError(`${shown(missing)} does not exist`)
   if (paths.length === 0)
     throw new CommandError(
-      "there is no Compose file here; change to the application's folder, or name the project with -p",
+      "there is no Compose file here; change to the application's folder, or name its file with -f",
     )
 }
 

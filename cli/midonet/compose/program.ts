@@ -97,7 +97,11 @@ export class Compose {
     if (this.isFirstGeneration)
       return {
         services: {},
-        ...parse(await this.run(files, ['config']), { ...yamlOptions, maxAliasCount: -1 }),
+        ...parse(await this.run(files, ['config']), {
+          ...yamlOptions,
+          stringKeys: true,
+          maxAliasCount: -1,
+        }),
       }
     const words = [...this.#profiles, 'config', '--format', 'json']
     return { services: {}, ...JSON.parse(await this.run(files, words)) }

@@ -3,10 +3,13 @@ import { isUtf8 } from 'node:buffer'
 import { randomUUID } from 'node:crypto'
 import {
   accessSync,
-  chmodSync,
-  chownSync,
+  closeSync,
   constants,
   existsSync,
+  fchmodSync,
+  fchownSync,
+  fsyncSync,
+  openSync,
   readFileSync,
   realpathSync,
   renameSync,
@@ -75,9 +78,16 @@ export function writeText(path: string, text: string | undefined, model: string)
 function writeLike(path: string, text: string, { mode, uid, gid }: Stats, isNew: boolean): boolean {
   const draft = draftOf(path)
   try {
-    writeFileSync(draft, text, { mode: 0o600, flag: 'wx', flush: true })
-    chmodSync(draft, (mode & (isNew ? 0o666 : 0o777)) | (isNew ? 0o200 : 0))
-    if (!isNew || process.getuid?.() === 0) chownSync(draft, uid, gid)
+    // Others may write in the directory, so the draft is never opened again by its name.
+    const fd = openSync(draft, 'wx', 0o600)
+    try {
+      writeFileSync(fd, text)
+      fchmodSync(fd, isNew ? (mode & 0o666) | 0o200 : mode & 0o777)
+      if (!isNew || process.getuid?.() === 0) fchownSync(fd, uid, gid)
+      fsyncSync(fd)
+    } finally {
+      closeSync(fd)
+    }
     renameSync(draft, path)
     return true
   } catch (error) {

@@ -8,4 +8,10 @@ export const jobs: readonly Job[] = [
   { files, shards: ['default'], variant: 'journey', match: ['Compose 1.29: three commands*'] },
   { files, shards: ['versions'], needs },
   { files: ['system/lock-down/refusals'], name: 'lock-down-refusals', shards: ['faults'], needs },
+  {
+    files: ['system/lock-down/elsewhere'],
+    name: 'lock-down-elsewhere',
+    shards: ['faults'],
+    needs: ['plugin'],
+  },
 ]
