@@ -1,6 +1,8 @@
 /** The parts of a plan that come from other hosts, and from the labels of Compose and Swarm. */
 import test from 'ava'
+import type { Request, Response } from 'express'
 import { formatProject } from '../../api/suggestion-text.ts'
+import { digestOf, requireToken } from '../../api/token.ts'
 import { announceAgent } from '../../topology/host-format.ts'
 import { HostQueries } from '../../topology/host-queries.ts'
 import type { ServiceSettings } from '../../traffic/observation/settings.ts'
@@ -39,6 +41,16 @@ test('an entry that another host has used is not unused', async (t) => {
     ['a:1', 'b:1', 'c:1'].filter((entry) => isUnused('egress', entry)),
     ['c:1'],
   )
+})
+
+test('a read token may ask for a plan, but not amend a list', (t) => {
+  const check = requireToken(() => [{ digest: digestOf('token'), scope: 'read' }])
+  const post = (path: string) => () => {
+    const request = { method: 'POST', path, headers: { authorization: 'Bearer token' } }
+    check(request as Request, {} as Response, () => {})
+  }
+  for (const path of ['/policy/plan', '/console/policies']) t.notThrows(post(path))
+  t.throws(post('/policy/amend'), { code: 'FORBIDDEN' })
 })
 
 test('a suggestion names only a file that Compose loads, or the command of a stack', async (t) => {

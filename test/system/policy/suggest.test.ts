@@ -202,7 +202,7 @@ test.serial(
     })
     t.regex(
       await must(t, 'midonet policy show store_front'),
-      /job:80 +no running container has this name/,
+      /job:80 +no running container of project store has this name/,
     )
     await must(t, `${enforcing} down --timeout 0`)
   },
@@ -291,6 +291,11 @@ test.serial(
   async (t) => {
     await start()
     await must(t, 'docker network create -d midonet -o org.midonet.observe=true burst')
+    // A connection that no server accepts gets no entry.
+    const listen = `for (let port = 1001; port <= 1300; port++)
+      require('net').createServer((socket) => socket.destroy()).listen(port, () => port === 1300 && console.log('up'))`
+    const server = engine.spawn('ip', 'netns', 'exec', 'outside', process.execPath, '-e', listen)
+    await once(server.stdout ?? server, 'data')
     const connect = (ports: number) =>
       must(
         t,
