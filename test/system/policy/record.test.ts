@@ -12,7 +12,7 @@ import { proxyDns } from '../../lab/docker/policy.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { addCrowd, crowdAddress, visit } from '../../lab/traffic/crowd.ts'
 import { bindSocket, Sockets } from '../../lab/traffic/sockets.ts'
-import { eventually } from '../../wait.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
 const [site, siteAddress] = ['site.example.com', crowdAddress(1)]
 const upstream = new MockUpstream({ [site]: [siteAddress] })
@@ -26,8 +26,8 @@ test.after.always(async () => {
   await engine?.close()
 })
 
-function socketsIn(namespace: string): Sockets {
-  const sockets = new Sockets(namespace)
+function socketsIn(namespace: string, family: 4 | 6 = 4): Sockets {
+  const sockets = new Sockets(namespace, family)
   opened.push(sockets)
   return sockets
 }
@@ -172,10 +172,14 @@ test.serial('a port that has accepted no connection is named, but not allowed', 
 })
 
 /** Starts two replicas that announce themselves to a group, and returns when each has received the other. */
-async function discover(group: string, policy: readonly string[]): Promise<void> {
+async function discover(project: string, group: string, policy: readonly string[]): Promise<void> {
   const members = []
-  for (const name of ['cluster-node-1', 'cluster-node-2']) {
-    const sockets = socketsIn(await run(name, ...labels(...policy)))
+  for (const name of [`${project}-node-1`, `${project}-node-2`]) {
+    await engine.docker('rm', '-f', name)
+    const sockets = socketsIn(await run(name, ...labels(...policy)), group.includes(':') ? 6 : 4)
+    // Linux sends from another address until it has verified the link-local one.
+    const addresses = `nsenter -t ${await engine.pidOf(name)} -n ip -6 address show tentative`
+    await waitFor('the link-local address', () => engine.sh(addresses), /^$/)
     const socket = await sockets.datagrams(45_588)
     socket.addMembership(group)
     socket.setMulticastLoopback(false)
@@ -191,14 +195,22 @@ test.serial('replicas that find each other by multicast still do with their list
   const group = '239.6.7.8'
   await network('cluster')
   await run('cluster-bystander-1', ...labels('observe=true'))
-  await discover(group, ['observe=true'])
+  await discover('cluster', group, ['observe=true'])
   const { node, bystander } = await suggested('cluster')
   t.like(node, { ingress: 'node:45588/udp', egress: `${group}:45588/udp` })
   t.regex(node?.notes.multicast ?? '', /239\.6\.7\.8:45588/)
   t.deepEqual(bystander, { ingress: 'none', egress: 'none', notes: {} })
-  await engine.mustDocker('rm', '-f', 'cluster-node-1', 'cluster-node-2')
-  await discover(group, [`ingress=${node?.ingress}`, `egress=${node?.egress}`])
+  await discover('cluster', group, [`ingress=${node?.ingress}`, `egress=${node?.egress}`])
   t.deepEqual(await deniedOf('cluster'), [])
+})
+
+test.serial('a multicast from a link-local address gets a note whose remedy works', async (t) => {
+  await network('six', '--ipv6', '--subnet', '10.6.0.0/24', '--subnet', 'fd00:6::/64')
+  await discover('six', 'ff02::fb', ['observe=true'])
+  const { node } = await suggested('six')
+  t.like(node, { ingress: 'none', egress: '[ff02::fb]:45588/udp' })
+  t.regex(node?.notes.multicast ?? '', /a listener needs any:PORT\/udp/)
+  await discover('six', 'ff02::fb', ['ingress=any:45588/udp', `egress=${node?.egress}`])
 })
 
 test.serial('a reverse lookup gets an entry, unless it is that of a peer', async (t) => {
