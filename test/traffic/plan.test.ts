@@ -180,7 +180,9 @@ test('a name covers the observed name with a project, unless a service of the ow
 
 test('while an agent of version 0.3.0 runs, no entry names a project', async (t) => {
   const host = await plannedHost()
-  await host.store.transact((draft) => draft.put('hostAlive', { id: 'h2', since: new Date().toISOString() }))
+  await host.store.transact((draft) =>
+    draft.put('hostAlive', { id: 'h2', since: new Date().toISOString() }),
+  )
   await host.up('shop/web', { egress: 'none' }, 'edge')
   for (const path of ['mail/smtp', 'blog/db', 'wiki/db']) await host.up(path, {}, 'edge')
   for (const path of ['mail/smtp', 'blog/db']) host.deny('shop/web', path, 25)
@@ -429,7 +431,7 @@ test('the status has a line for each project with new denials, and for each obse
   host.denyLookup('single', 'b.example')
   t.deepEqual(describeProjects(host.sources, host.lines), [
     'shop has 2 new denials; run: midonet allow -p shop',
-    'blog is observed since 1970-01-02 00:00 UTC; run: midonet enforce -p blog',
+    'blog is observed since 1970-01-02; run: midonet enforce -p blog',
   ])
 })
 

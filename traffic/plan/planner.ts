@@ -92,7 +92,7 @@ function planOf(sources: ServiceSources, request: PlanRequest, records: Records)
   const draft = new Draft(services)
   const own = new Map<string, DraftService>()
   const observed = new Map<DraftService, Observed>()
-  for (const declared of request.services ?? describeServices(services, project, seen)) {
+  for (const declared of request.services ?? describeServices(services, project, seen, lacks)) {
     const { name, published } = declared
     const service = services.get(project, name)
     const one = draft.of(service, isObserved ? declared : withDefaults(service, declared))
@@ -147,13 +147,18 @@ function decisive(notes: readonly PolicyNote[]): readonly PolicyNote[] {
   return notes.filter(({ code }) => !explanations.includes(code))
 }
 
-/** Describes the services of a project by their containers and their observation. */
+/** Describes the services of a project by their containers, their observation and their denials. */
 function describeServices(
   services: Services,
   project: string,
   seen: ReadonlyMap<string, readonly ServiceRecord[]>,
+  lacks: readonly Lack[],
 ): readonly DeclaredService[] {
-  const names = new Set([...services.list(project).map(({ name }) => name), ...seen.keys()])
+  const denied = lacks.flatMap(({ owner }) => (owner.project === project ? owner : []))
+  const names = new Set([
+    ...[...services.list(project), ...denied].map(({ name }) => name),
+    ...seen.keys(),
+  ])
   return [...names].sort(compare).map((name) => {
     const service = services.get(project, name)
     const published = publishedOf(services, service, seen.get(name) ?? [])

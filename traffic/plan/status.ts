@@ -15,7 +15,7 @@ export function describeProjects(
 ): readonly string[] {
   const since = new Date(nowMs - newMs).toISOString()
   const recent = lines.filter(({ verdict, last }) => verdict === 'refused' && last >= since)
-  return [...describeDenied(sources, recent), ...describeObserved(sources)]
+  return [...describeDenied(sources, recent), ...describeObserved(sources, since)]
 }
 
 function describeDenied(sources: ServiceSources, lines: readonly Line[]): readonly string[] {
@@ -34,12 +34,10 @@ function describeDenied(sources: ServiceSources, lines: readonly Line[]): readon
 }
 
 /** Labels never change, so a container has been observed since its creation. */
-function describeObserved({
-  store,
-  hostId,
-  selector,
-  containers,
-}: ServiceSources): readonly string[] {
+function describeObserved(
+  { store, hostId, selector, containers }: ServiceSources,
+  dayAgo: string,
+): readonly string[] {
   const observed = store.list('endpoint').flatMap((endpoint) => {
     if (endpoint.host !== hostId || endpoint.policy?.observes !== true) return []
     const project = selector.serviceOf(endpoint)?.project
@@ -50,7 +48,7 @@ function describeObserved({
     .sort(([a], [b]) => compare(a, b))
     .map(([project, all]) => {
       const first = new Date(Math.min(...all.map(({ createdMs }) => createdMs))).toISOString()
-      const time = `${first.slice(0, 16).replace('T', ' ')} UTC`
+      const time = first > dayAgo ? `${first.slice(11, 16)} UTC` : first.slice(0, 10)
       return `${project} is observed since ${time}; run: midonet enforce -p ${project}`
     })
 }

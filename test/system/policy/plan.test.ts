@@ -179,7 +179,7 @@ test.serial(
     const { stdout: status } = await engine.midonet('status')
     t.regex(
       status,
-      /no problems\nNOTE front has 1 new denial; .*\nNOTE forge is observed since 20.*: midonet enforce -p forge\n/,
+      /no problems\nNOTE front has 1 new denial; .*\nNOTE forge is observed since \d\d:\d\d UTC; run: midonet enforce -p forge\n/,
     )
     const { stdout: suggestion } = await engine.midonet('policy', 'suggest', 'forge')
     t.regex(
