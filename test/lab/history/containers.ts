@@ -60,7 +60,7 @@ export class Container extends Station {
     this.service = /SERVICE=(\w+)/.exec(environment)?.[1] ?? ''
     this.isOneOff = environment.includes('ONE_OFF=')
     this.isHook = environment.includes('HOOK=')
-    this.possibleNames = this.isOneOff ? [] : namesOf(this.service)
+    this.possibleNames = this.isOneOff ? [this.service] : namesOf(this.service)
     this.serve('::')
   }
 

@@ -16,7 +16,7 @@ import { mustWork, type Path } from './paths.ts'
 export const exceptions = {
   /**
    * Compose drops the alias of a container that it reconnects, also on the bridge driver, and so does `docker network
-   * connect`. Entries with that name then need not match, and the status may have `service-name-lost`.
+   * connect`. That name then does not resolve, and the status may have `service-name-lost`.
    */
   hasLostAlias: (container: Container) =>
     !container.isOneOff &&

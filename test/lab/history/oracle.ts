@@ -29,6 +29,8 @@ export interface Peer {
   readonly names?: readonly string[] | undefined
   /** The DNS name by which the client has found the address. */
   readonly domain?: string | undefined
+  /** The name of the address even without a lookup, because the proxy resolves exact names by itself. */
+  readonly unaskedDomain?: string
 }
 
 interface Entry {
@@ -76,7 +78,7 @@ function hasDomain({ kind, peer }: Entry, domain: string | undefined): boolean {
   return peer.startsWith('*.') ? domain.endsWith(peer.slice(1)) : domain === peer
 }
 
-function hasPeer(entry: Entry, { address, names, domain }: Peer): boolean {
+function hasPeer(entry: Entry, { address, names, domain, unaskedDomain }: Peer): boolean {
   switch (entry.kind) {
     case 'any':
       return true
@@ -88,7 +90,7 @@ function hasPeer(entry: Entry, { address, names, domain }: Peer): boolean {
     case 'subnet':
       return entry.hasAddress(address)
     case 'domain':
-      return hasDomain(entry, domain)
+      return hasDomain(entry, domain) || entry.peer === unaskedDomain
     case 'container':
       return names?.includes(entry.peer) ?? false
   }

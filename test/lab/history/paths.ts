@@ -159,6 +159,7 @@ export function mayWork(files: readonly Application[], path: Path): boolean {
     address,
     names: container?.possibleNames,
     domain: client.container?.asked.has(domain) ? domain : undefined,
+    unaskedDomain: domain,
   })
   return isAllowedBy(files, path, peerOf, ({ isExempt }) => isExempt)
 }
