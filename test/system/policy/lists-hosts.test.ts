@@ -79,3 +79,29 @@ test('container names are peers across hosts, over IPv4 and IPv6', async (t) => 
     'a reused address inherits nothing',
   )
 })
+
+test('a project hides its namesakes and keeps its one-off containers across hosts', async (t) => {
+  const cluster = await DockerCluster.start(t, 2)
+  const [near, far] = [cluster.engine(0), cluster.engine(1)]
+  const network = ['--ipam-driver=midonet', '--subnet=10.7.0.0/24', '-o', 'org.midonet.bridge=lan']
+  for (const engine of cluster.engines)
+    await engine.mustDocker('network', 'create', '-d', 'midonet', ...network, 'lan')
+  const labelsOf = (project: string, service: string) =>
+    Object.entries({ project, service, 'config-hash': 'hash' }).map(
+      ([key, value]) => `--label=com.docker.compose.${key}=${value}`,
+    )
+  await near.sleeper('own', 'lan', ...labelsOf('shop', 'app'))
+  await near.sleeper('namesake', 'name=lan,alias=app', ...labelsOf('store', 'app'))
+  await near.sleeper('named', 'lan', ...labelsOf('store', 'cron'))
+  const list = '--label=org.midonet.ingress=app/icmp store/cron/icmp'
+  await far.sleeper('db', 'lan', list, ...labelsOf('shop', 'db'))
+  const db = await far.address('db', 'lan')
+  const reached = () =>
+    Promise.all(['own', 'namesake', 'named'].map((name) => near.reaches(name, db, 1)))
+  await eventually(t, async () => `${await reached()}`, 'true,false,true')
+  await near.mustDocker('rm', '-f', 'own')
+  await far.mustDocker('restart', '-t', '0', 'db')
+  const restarted = await far.address('db', 'lan')
+  await eventually(t, () => near.reaches('named', restarted, 1), true)
+  t.true(await near.isBlocked('namesake', restarted))
+})
