@@ -1,7 +1,9 @@
 /** The record of traffic on a Docker Engine has no false denials and no silent gaps, and knows what an observation needs. */
 import { once } from 'node:events'
+import { closeSync } from 'node:fs'
 import { Socket } from 'node:net'
 import test from 'ava'
+import { isDowntime } from '../../../api/inspect-text.ts'
 import type { FlowList } from '../../../api/inspect-view.ts'
 import type { Suggestion } from '../../../api/policy.ts'
 import { readIfExists } from '../../../files/file.ts'
@@ -12,7 +14,7 @@ import { proxyDns } from '../../lab/docker/policy.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { addCrowd, crowdAddress, visit } from '../../lab/traffic/crowd.ts'
 import { bindSocket, Sockets } from '../../lab/traffic/sockets.ts'
-import { eventually, waitFor } from '../../wait.ts'
+import { eventually } from '../../wait.ts'
 
 const [site, siteAddress] = ['site.example.com', crowdAddress(1)]
 const upstream = new MockUpstream({ [site]: [siteAddress] })
@@ -43,7 +45,10 @@ const start = fixture(async () => {
 
 async function network(name: string, ...options: string[]): Promise<void> {
   await start()
-  await engine.mustDocker('network', 'create', '-d', 'midonet', ...options, name)
+  const compose = [`project=${name}`, 'network=default'].map(
+    (one) => `--label=com.docker.compose.${one}`,
+  )
+  await engine.mustDocker('network', 'create', '-d', 'midonet', ...compose, ...options, name)
 }
 
 const labels = (...all: string[]) => all.flatMap((label) => ['--label', `org.midonet.${label}`])
@@ -172,15 +177,11 @@ test.serial('a port that has accepted no connection is named, but not allowed', 
 })
 
 /** Starts two replicas that announce themselves to a group, and returns when each has received the other. */
-async function discover(project: string, group: string, policy: readonly string[]): Promise<void> {
+async function discover(group: string, policy: readonly string[]): Promise<void> {
   const members = []
-  for (const name of [`${project}-node-1`, `${project}-node-2`]) {
+  for (const name of ['cluster-node-1', 'cluster-node-2']) {
     await engine.docker('rm', '-f', name)
-    const sockets = socketsIn(await run(name, ...labels(...policy)), group.includes(':') ? 6 : 4)
-    // Linux sends from another address until it has verified the link-local one.
-    const addresses = `nsenter -t ${await engine.pidOf(name)} -n ip -6 address show tentative`
-    await waitFor('the link-local address', () => engine.sh(addresses), /^$/)
-    const socket = await sockets.datagrams(45_588)
+    const socket = await socketsIn(await run(name, ...labels(...policy))).datagrams(45_588)
     socket.addMembership(group)
     socket.setMulticastLoopback(false)
     members.push(socket)
@@ -195,22 +196,40 @@ test.serial('replicas that find each other by multicast still do with their list
   const group = '239.6.7.8'
   await network('cluster')
   await run('cluster-bystander-1', ...labels('observe=true'))
-  await discover('cluster', group, ['observe=true'])
+  await discover(group, ['observe=true'])
   const { node, bystander } = await suggested('cluster')
   t.like(node, { ingress: 'node:45588/udp', egress: `${group}:45588/udp` })
   t.regex(node?.notes.multicast ?? '', /239\.6\.7\.8:45588/)
   t.deepEqual(bystander, { ingress: 'none', egress: 'none', notes: {} })
-  await discover('cluster', group, [`ingress=${node?.ingress}`, `egress=${node?.egress}`])
+  await discover(group, [`ingress=${node?.ingress}`, `egress=${node?.egress}`])
   t.deepEqual(await deniedOf('cluster'), [])
 })
 
 test.serial('a multicast from a link-local address gets a note whose remedy works', async (t) => {
   await network('six', '--ipv6', '--subnet', '10.6.0.0/24', '--subnet', 'fd00:6::/64')
-  await discover('six', 'ff02::fb', ['observe=true'])
-  const { node } = await suggested('six')
-  t.like(node, { ingress: 'none', egress: '[ff02::fb]:45588/udp' })
-  t.regex(node?.notes.multicast ?? '', /a listener needs any:PORT\/udp/)
-  await discover('six', 'ff02::fb', ['ingress=any:45588/udp', `egress=${node?.egress}`])
+  const inside = async (name: string, command: string) =>
+    engine.sh(`nsenter -t ${await engine.pidOf(name)} -n ${command}`)
+  const announce = async (ofSender: string, ofListener: string) => {
+    await engine.docker('rm', '-f', 'six-sender-1', 'six-listener-1')
+    // Node.js aborts if it receives a datagram from a link-local address of another namespace.
+    const listener = bindSocket(
+      await run('six-listener-1', ...labels(ofListener)),
+      'udp',
+      '::',
+      5353,
+    )
+    t.teardown(() => closeSync(listener))
+    const sender = await socketsIn(await run('six-sender-1', ...labels(ofSender)), 6).datagrams()
+    // Linux sends from another address until it has verified the link-local one.
+    await eventually(t, () => inside('six-sender-1', 'ip -6 address show tentative'), /^$/)
+    sender.send('here', 5353, 'ff02::1')
+    await eventually(t, () => inside('six-listener-1', 'ss -Hlun sport 5353'), /^UNCONN +[1-9]/)
+  }
+  await announce('observe=true', 'observe=true')
+  const { sender, listener } = await suggested('six')
+  t.deepEqual([sender?.egress, listener?.ingress], ['[ff02::1]:5353/udp', 'none'])
+  t.regex(sender?.notes.multicast ?? '', /a listener needs any:PORT\/udp/)
+  await announce(`egress=${sender?.egress}`, 'ingress=any:5353/udp')
 })
 
 test.serial('a reverse lookup gets an entry, unless it is that of a peer', async (t) => {
@@ -275,6 +294,23 @@ test.serial('a denial that the lists now allow is fixed', async (t) => {
   t.regex(stdout, /tcp 81 +1 +denied: not in its egress list/)
 })
 
+test.serial('the denials of a container whose upcalls were lost are a gap', async (t) => {
+  await network('lost')
+  const socket = await socketsIn(await run('lost-app-1', ...labels('egress=none'))).datagrams()
+  const since = new Date().toISOString()
+  await engine.signalAgent('STOP')
+  try {
+    for (let n = 0; n < 20_000; n++)
+      await new Promise((resolve) => socket.send('?', 9, siteAddress, resolve))
+  } finally {
+    await engine.signalAgent('CONT')
+  }
+  const gapsOf = async () => (await flows(`dropped=true&since=${since}`)).gaps ?? []
+  t.like(await eventually(t, gapsOf, (gaps) => gaps.length > 0), [
+    { code: 'overload', container: 'lost-app-1', isOfDenials: true },
+  ])
+})
+
 test.serial('a kill loses no line that is a second old, and each downtime is a gap', async (t) => {
   await network('down')
   const namespace = await run('down-app-1', ...labels(`egress=${site}:80 unused.example.com:80`))
@@ -298,7 +334,8 @@ test.serial('a kill loses no line that is a second old, and each downtime is a g
     await engine.startAgent()
   }
   await engine.mustDocker('rm', '-f', 'down-app-1')
-  const { flows: lines, gaps = [] } = await flows('name=down-app-1')
+  const { flows: lines, gaps: all = [] } = await flows('name=down-app-1')
+  const gaps = all.filter(isDowntime)
   const ofApp = { fromContainer: { project: 'down', service: 'app', network: 'down' } }
   for (const port of [80, 22, 0])
     t.like(

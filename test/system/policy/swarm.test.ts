@@ -127,7 +127,6 @@ test.serial('services are peers by name, through their VIPs and their tasks', as
       `http://${hostAddress}:8080/`,
     )
     const { stdout } = await engine.midonet('flows', '--denied', '--from', '44.1.0.1')
-    t.log(stdout)
     t.regex(stdout, / 44\.1\.0\.1 +app\S* +tcp 80 /)
   }
 

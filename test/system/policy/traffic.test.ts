@@ -126,7 +126,7 @@ test.serial(
       services: [
         {
           driverOpts: {
-            'org.midonet.ingress': 'internet:53/udp internet:80',
+            'org.midonet.ingress': 'any:80 any:53/udp',
             'org.midonet.egress': 'none',
           },
         },
