@@ -98,6 +98,7 @@ const packages: Record<string, readonly string[]> = {
     'diagnostics/',
   ],
   commander: ['cli/midonet/'],
+  yaml: ['cli/midonet/compose/'],
   'sql.js': ['cli/cni/podman/database.ts'],
 }
 
@@ -259,7 +260,7 @@ const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] 
     /com\.docker\.compose|config\.v2\.json|hostconfig\.json|local-kv|\.rootDir\b|\/var\/lib\/docker/,
     "a second reader of Docker's directory or of Compose's labels: use the container's record",
     // `midonet run` only refuses to mount the directory.
-    (path) => !path.startsWith('driver/container/') && path !== 'cli/midonet/run/mounts.ts',
+    (path) => !/^(driver\/container\/|names\/compose.ts|cli\/midonet\/run\/mounts.ts)/.test(path),
   ],
   [
     /\.subscribe\(/,

@@ -147,7 +147,7 @@ function checkLabel({ config }: Project, name: string, direction: Direction): vo
   const [network] = networksWithOption(config.services[name] ?? {}, policyOptionNames[direction])
   if (network !== undefined)
     throw new CommandError(
-      `the ${direction} list of ${name} is in its driver_opts on network ${network}; edit it there, or move it to a label`,
+      `the ${direction} list of ${name} is in its driver_opts on ${network}; edit it there, or use a label`,
     )
 }
 

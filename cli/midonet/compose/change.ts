@@ -14,7 +14,7 @@ import { YamlText } from './yaml-text.ts'
 /** A value that the merged configuration must have. */
 export interface Intent {
   readonly path: readonly string[]
-  /** Returns the value from the present one. It gets that as a file has it, with its variables, or as it is resolved. */
+  /** Returns the value from the present one, which is either resolved or has the variables of its file. */
   readonly update: (present: unknown) => unknown
   /** Set for a list or a mapping, which Compose merges with those of earlier files. */
   readonly isMerged?: true

@@ -158,7 +158,8 @@ export function findUnintended(
   const isMapping = (value: unknown) =>
     value === undefined || (typeof value === 'object' && !Array.isArray(value))
   if (!isMapping(a) || !isMapping(b)) return path.join('.')
-  const [left, right] = [fieldsOf(a), fieldsOf(b)]
+  const left = fieldsOf(a)
+  const right = fieldsOf(b)
   for (const key of Object.keys({ ...left, ...right })) {
     const found = findUnintended(left[key], right[key], [...path, key])
     if (found !== undefined) return found

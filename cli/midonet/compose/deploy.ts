@@ -213,7 +213,8 @@ async function switchOver(
       await recreate(project, project, services)
     } catch (second) {
       throw new CommandError(
-        `${cause}\nThe way back has failed too: ${errorMessage(second)}\nThe volumes are kept. Fix the cause, and run:\n` +
+        `${cause}\nThe way back has failed too: ${errorMessage(second)}\n` +
+          'The volumes are kept. Fix the cause, and run:\n' +
           `  ${compose.commandFor(list, nameOption)} up -d`,
       )
     }

@@ -32,7 +32,8 @@ export async function keepDiscovery(
     if (isMoved(name)) notes.push(...describeHidden(name, service))
     if ([...services.keys()].some(isMoved) && hasDockerSocket(service))
       notes.push(
-        `${name} has Docker's socket, which will show no ports for this project. If it needs them, give it the socket of MidoNet's Docker API proxy.`,
+        `${name} has Docker's socket, which will show no ports for this project. ` +
+          "If it needs them, give it the socket of MidoNet's Docker API proxy.",
       )
   }
   return { intents, notes }

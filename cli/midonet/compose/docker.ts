@@ -1,24 +1,11 @@
 /** What the local engine has of Compose's projects. */
+import { composeLabels } from '../../../names/compose.ts'
 import { errorMessage } from '../../../values/error.ts'
 import { fieldsOf } from '../../../values/fields.ts'
 import { type JsonRequest, requestJson } from '../../json-request.ts'
 import { CommandError } from '../error.ts'
 
 type Labels = Readonly<Record<string, string>>
-
-/** The labels that Compose and Swarm set. */
-export const labelKeys = {
-  project: 'com.docker.compose.project',
-  service: 'com.docker.compose.service',
-  hash: 'com.docker.compose.config-hash',
-  oneOff: 'com.docker.compose.oneoff',
-  hook: 'com.docker.compose.hook',
-  version: 'com.docker.compose.version',
-  directory: 'com.docker.compose.project.working_dir',
-  files: 'com.docker.compose.project.config_files',
-  envFiles: 'com.docker.compose.project.environment_file',
-  stack: 'com.docker.stack.namespace',
-} as const
 
 /** A container in Docker's listing. */
 export interface Listed {
@@ -59,7 +46,11 @@ const timeoutMs = 60_000
 
 /** Returns whether `up` has created a container. An image may have the labels of its project, but not the hash. */
 export function isReplica({ Labels }: Listed): boolean {
-  return labelKeys.hash in Labels && Labels[labelKeys.oneOff] === 'False' && !Labels[labelKeys.hook]
+  return (
+    composeLabels.hash in Labels &&
+    Labels[composeLabels.oneOff] === 'False' &&
+    !Labels[composeLabels.hook]
+  )
 }
 
 /** Returns whether the user has left a container started. */
@@ -79,7 +70,7 @@ export function nameOf({ Names, Id }: Listed): string {
 
 /** Returns the service of a container. */
 export function serviceOf({ Labels }: Listed): string {
-  return Labels[labelKeys.service] ?? ''
+  return Labels[composeLabels.service] ?? ''
 }
 
 /** The engine's API. All methods throw a CommandError. */

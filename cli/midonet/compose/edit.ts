@@ -20,7 +20,7 @@ export class EditError extends Error {
   readonly code = 'NOT_EDITABLE'
 }
 
-/** The way in which the items of a collection are written. */
+/** The layout of the items of a collection. */
 interface Style {
   readonly indent: number
   readonly isFlow: boolean

@@ -1,9 +1,11 @@
 /** The files that Compose loads for a project, and the one of them that gets MidoNet's lines. */
+
 import { existsSync } from 'node:fs'
 import { basename, dirname, join, relative, resolve } from 'node:path'
 import { parseEnv } from 'node:util'
+import { composeLabels } from '../../../names/compose.ts'
 import { CommandError } from '../error.ts'
-import { type Listed, labelKeys } from './docker.ts'
+import type { Listed } from './docker.ts'
 import { hasMarks } from './marks.ts'
 import { readText, shown, type Texts } from './user-file.ts'
 
@@ -77,7 +79,7 @@ export function findFiles(start: string, options: FileOptions): FileList {
 
 /** Returns the files from which a container was created, or those that have succeeded them. @throws CommandError */
 export function filesOf({ Labels }: Listed, options: FileOptions): FileList {
-  const directory = Labels[labelKeys.directory] ?? ''
+  const directory = Labels[composeLabels.directory] ?? ''
   // Compose 1 stores the paths as they were typed.
   const locate = (path: string) =>
     [resolve(directory, path), resolve(path), join(directory, basename(path))].find(existsSync) ??
@@ -85,16 +87,16 @@ export function filesOf({ Labels }: Listed, options: FileOptions): FileList {
   const pathsIn = (key: string) => (Labels[key] ?? '').split(',').filter(Boolean).map(locate)
   const envFile =
     options.envFile ??
-    pathsIn(labelKeys.envFiles).filter((path) => path !== join(directory, '.env'))
+    pathsIn(composeLabels.envFiles).filter((path) => path !== join(directory, '.env'))
   if (options.file !== undefined) return findFiles(directory, { file: options.file, envFile })
-  const [first = directory, ...others] = pathsIn(labelKeys.files)
+  const [first = directory, ...others] = pathsIn(composeLabels.files)
   const found = findFiles(directory, { envFile })
   const isRenamed = !existsSync(first) && found.paths.length > 0 && found.directory === directory
   const file = [first, ...others.filter(existsSync)]
   if (isRenamed || file.every((path) => found.paths.includes(path))) return found
   if (!existsSync(first))
     throw new CommandError(
-      `project ${Labels[labelKeys.project]} was started from ${first}, which this host lacks; if a tool such as ` +
+      `project ${Labels[composeLabels.project]} was started from ${first}, which this host lacks; if a tool such as ` +
         `Portainer keeps the file, add the labels there (midonet policy suggest prints them)`,
     )
   return { ...findFiles(directory, { file, envFile }), directory }

@@ -1,8 +1,9 @@
 /** The comparison of a project's containers with its files, so that a recreation deploys nothing else. */
+import { composeLabels } from '../../../names/compose.ts'
 import { groupBy } from '../../../topology/group-by.ts'
 import { CommandError } from '../error.ts'
 import { type Config, labelOf, type ServiceConfig, usedNetworks } from './config.ts'
-import { type Details, type Listed, labelKeys, serviceOf } from './docker.ts'
+import { type Details, type Listed, serviceOf } from './docker.ts'
 import type { Files, Hashes } from './program.ts'
 import { type Project, unmarkedFiles } from './project.ts'
 import { readText } from './user-file.ts'
@@ -88,7 +89,7 @@ async function findDiffering(project: Project, files: Files, replicas: readonly 
     hash: (services: readonly string[]) => Promise<Hashes>,
   ) => {
     const hashes = some.length === 0 ? undefined : await hash([...new Set(some.map(serviceOf))])
-    return some.filter((one) => one.Labels[labelKeys.hash] !== hashes?.get(serviceOf(one)))
+    return some.filter((one) => one.Labels[composeLabels.hash] !== hashes?.get(serviceOf(one)))
   }
   const differing = await compare(replicas, (services) => compose.hashes(files, services))
   return compare(differing, async (services) => {

@@ -6,6 +6,7 @@ import { dirname } from 'node:path'
 import { text as readAll } from 'node:stream/consumers'
 import { join as shellLine } from 'shlex'
 import { parse } from 'yaml'
+import { knowsOverride } from '../../../names/compose.ts'
 import { errorMessage, hasCode } from '../../../values/error.ts'
 import { CommandError } from '../error.ts'
 import type { Config } from './config.ts'
@@ -70,9 +71,8 @@ export class Compose {
     return this.#version.startsWith('1.')
   }
 
-  /** Whether it knows the tag `!override`. Some builds have the version `dev`, which sorts last. */
   get canOverride(): boolean {
-    return this.#version.localeCompare('2.24.4', 'en', { numeric: true }) >= 0
+    return knowsOverride(this.#version)
   }
 
   with(selection: Selection): Compose {

@@ -1,10 +1,12 @@
 /** The project that a command is about: its files, their merged configuration, and what Docker has of it. */
+
 import { existsSync, realpathSync } from 'node:fs'
 import { basename } from 'node:path'
+import { composeLabels } from '../../../names/compose.ts'
 import { CommandError } from '../error.ts'
 import { selectedSocket } from '../run/engine.ts'
 import type { Config } from './config.ts'
-import { Docker, isReplica, type Listed, labelKeys, type Network, serviceOf } from './docker.ts'
+import { Docker, isReplica, type Listed, type Network, serviceOf } from './docker.ts'
 import {
   checkFiles,
   type FileList,
@@ -55,17 +57,17 @@ export async function openProject(options: ProjectOptions): Promise<Project> {
   const newest = findRunning(all.filter(isReplica), named, here)
   const list = newest === undefined ? here : filesOf(newest, options)
   checkFiles(list)
-  const program = await Compose.find(newest?.Labels[labelKeys.version])
-  const known = newest?.Labels[labelKeys.project] ?? named
+  const program = await Compose.find(newest?.Labels[composeLabels.version])
+  const known = newest?.Labels[composeLabels.project] ?? named
   const stored = new Map(list.paths.map((path) => [path, readText(path)]))
   const loaded = await load(program.with({ project: known }), list, stored)
   const usual = defaultName(list)
   const name = known ?? loaded.config.name ?? usual
-  const own = all.filter((one) => isReplica(one) && one.Labels[labelKeys.project] === name)
-  const directory = own[0]?.Labels[labelKeys.directory] ?? ''
+  const own = all.filter((one) => isReplica(one) && one.Labels[composeLabels.project] === name)
+  const directory = own[0]?.Labels[composeLabels.directory] ?? ''
   if (newest === undefined && existsSync(directory))
     throw new CommandError(`project ${name} runs from ${directory}; run the command there`)
-  const isOfStack = ({ Labels }: Pick<Network, 'Labels'>) => Labels?.[labelKeys.stack] === name
+  const isOfStack = ({ Labels }: Pick<Network, 'Labels'>) => Labels?.[composeLabels.stack] === name
   const hasName =
     name === usual || [...stored.values()].some((text) => /^"?name"?:/m.test(text ?? ''))
   return {
@@ -103,11 +105,11 @@ export function needsName(project: Project): boolean {
 /** Returns the other projects that run from the same files. */
 export function projectsBeside({ engine, name, containers }: Project): readonly string[] {
   const sourceOf = (one: Listed | undefined) =>
-    `${one?.Labels[labelKeys.directory]}\n${one?.Labels[labelKeys.files]?.split(',')[0]}`
+    `${one?.Labels[composeLabels.directory]}\n${one?.Labels[composeLabels.files]?.split(',')[0]}`
   const same = engine.containers.filter(
     (one) => isReplica(one) && sourceOf(one) === sourceOf(containers[0]),
   )
-  return [...new Set(same.map(({ Labels }) => Labels[labelKeys.project] ?? name))].filter(
+  return [...new Set(same.map(({ Labels }) => Labels[composeLabels.project] ?? name))].filter(
     (other) => other !== name,
   )
 }
@@ -118,11 +120,12 @@ function findRunning(
   name: string | undefined,
   here: FileList,
 ): Listed | undefined {
-  if (name !== undefined) return replicas.find(({ Labels }) => Labels[labelKeys.project] === name)
+  if (name !== undefined)
+    return replicas.find(({ Labels }) => Labels[composeLabels.project] === name)
   const real = (path = '') => (existsSync(path) ? realpathSync(path) : path)
   const directory = real(here.paths.length === 0 ? process.cwd() : here.directory)
-  const local = replicas.filter(({ Labels }) => real(Labels[labelKeys.directory]) === directory)
-  const projects = [...new Set(local.map(({ Labels }) => Labels[labelKeys.project]))].sort()
+  const local = replicas.filter(({ Labels }) => real(Labels[composeLabels.directory]) === directory)
+  const projects = [...new Set(local.map(({ Labels }) => Labels[composeLabels.project]))].sort()
   if (projects.length > 1)
     throw new CommandError(
       `several projects run from this folder; choose one with -p: ${projects.join(' ')}`,

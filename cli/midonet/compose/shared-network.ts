@@ -1,5 +1,7 @@
 /** The other users of a project's network, which would lose it if it were created again. */
+
 import { join as shellLine } from 'shlex'
+import { composeLabels } from '../../../names/compose.ts'
 import { groupBy } from '../../../topology/group-by.ts'
 import { CommandError } from '../error.ts'
 import {
@@ -7,7 +9,6 @@ import {
   isReplica,
   isStarted,
   type Listed,
-  labelKeys,
   type Network,
   nameOf,
   serviceOf,
@@ -34,7 +35,10 @@ export function describeExternal(project: Project, network: Network, driver: str
   const running = users.filter(isStarted).map(nameOf)
   const subnets = IPAM?.Config?.flatMap(({ Subnet }) => (Subnet ? ['--subnet', Subnet] : [])) ?? []
   const flags = [...(Internal ? ['--internal'] : []), ...(EnableIPv6 ? ['--ipv6'] : []), ...subnets]
-  const projects = groupBy(users.filter(isReplica), ({ Labels }) => Labels[labelKeys.project] ?? '')
+  const projects = groupBy(
+    users.filter(isReplica),
+    ({ Labels }) => Labels[composeLabels.project] ?? '',
+  )
   const steps = [
     ...(running.length > 0 ? [shellLine(['docker', 'stop', ...running])] : []),
     shellLine(['docker', 'network', 'rm', Name]),
@@ -66,7 +70,7 @@ function recreationOf({ compose }: Project, name: string, replicas: readonly Lis
 
 function strangersOn({ engine, containers, name }: Project, { Name }: Network): readonly Listed[] {
   const isEndedRun = (one: Listed) =>
-    one.Labels[labelKeys.project] === name && !isReplica(one) && !isStarted(one)
+    one.Labels[composeLabels.project] === name && !isReplica(one) && !isStarted(one)
   return engine.containers.filter(
     (one) => isOn(one, Name) && !containers.includes(one) && !isEndedRun(one),
   )
@@ -74,7 +78,7 @@ function strangersOn({ engine, containers, name }: Project, { Name }: Network): 
 
 function describeUsers(containers: readonly Listed[], { name }: Project): string {
   const users = containers.map((one) => {
-    const project = one.Labels[labelKeys.project]
+    const project = one.Labels[composeLabels.project]
     return isReplica(one) && project !== name ? `project ${project}` : `container ${nameOf(one)}`
   })
   return [...new Set(users)].join(', ')

@@ -1,13 +1,15 @@
 /** The check that a project's containers have exactly the policy of its files. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { PolicyInForce } from '../../../api/policy.ts'
+import { composeLabels } from '../../../names/compose.ts'
 import { policyOptionNames } from '../../../names/option-names.ts'
 import { directions } from '../../../topology/policy/entry.ts'
 import type { Client } from '../../client.ts'
 import { CommandError } from '../error.ts'
 import { type Config, labelOf, type UsedNetwork } from './config.ts'
 import type { Coverage } from './coverage.ts'
-import { isReplica, type Listed, labelKeys, nameOf, serviceOf } from './docker.ts'
+import { isReplica, type Listed, nameOf, serviceOf } from './docker.ts'
 import { listsOf, modeOf, networksWithOption, readPolicies, writtenOf } from './lists.ts'
 import type { Project } from './project.ts'
 import { findMoving } from './recreate.ts'
@@ -28,7 +30,7 @@ export async function verify(
     throw new CommandError(`network ${moving.Name} still has the driver ${moving.Driver}`)
   for (const endMs = performance.now() + limits.namedMs; ; await sleep(limits.pollMs)) {
     const [all, policies] = await Promise.all([docker.containers(), readPolicies(client, name)])
-    const own = all.filter((one) => isReplica(one) && one.Labels[labelKeys.project] === name)
+    const own = all.filter((one) => isReplica(one) && one.Labels[composeLabels.project] === name)
     const [difference] = own
       .filter((one) => Object.hasOwn(config.services, serviceOf(one)))
       .flatMap((one) => differencesOf(one, config, covered.get(serviceOf(one)) ?? [], policies))

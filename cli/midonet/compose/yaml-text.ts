@@ -109,7 +109,7 @@ export class YamlText {
 
   /** Returns whether a change of a node would also change another place. */
   isShared(node: unknown): boolean {
-    return isNode(node) && 'anchor' in node && this.#aliased.has(node.anchor ?? '')
+    return isNode(node) && node.anchor !== undefined && this.#aliased.has(node.anchor)
   }
 
   /** Returns the value of a node, with its aliases and merge keys resolved. */
