@@ -1,8 +1,9 @@
 /**
- * A Docker container as the agent knows it, and its parsers for Docker's API and files. Only this file reads the labels
- * of Compose. An image can set any label, so lists take a container's service only from `provenServiceOf`.
+ * A Docker container as the agent knows it, and its parsers for Docker's API and files. In the agent, only this file reads
+ * the labels of Compose. An image can set any label, so lists take a container's service only from `provenServiceOf`.
  */
 import { z } from 'zod'
+import { composeLabels } from '../../names/compose.ts'
 import { jobLabel, jobNetworkName, jobServiceLabel } from '../../names/job.ts'
 import type { DockerContainer, DockerNetwork } from '../engine/docker.ts'
 import { readRequest } from '../request.ts'
@@ -114,9 +115,9 @@ export interface Container {
 
 /** The labels of Compose that prove who has created a container, unless its image has the same value. */
 export const composeMarks = {
-  service: 'com.docker.compose.config-hash',
-  hook: 'com.docker.compose.hook',
-  oneOff: 'com.docker.compose.slug',
+  service: composeLabels.hash,
+  hook: composeLabels.hook,
+  oneOff: composeLabels.slug,
 } as const
 
 /** Returns the service of a container, unless its image may have set the labels that name it. */
@@ -303,7 +304,7 @@ export function isOfOldCompose({ compose }: Container): boolean {
 
 /** Returns the version of Compose that has created a network. */
 export function composeVersionOf({ labels }: Pick<DockerNetwork, 'labels'>): string | undefined {
-  return labels?.['com.docker.compose.version']
+  return labels?.[composeLabels.version]
 }
 
 /** Returns the project of a network that Compose or `docker stack` has created, and its key in their file. */
@@ -311,10 +312,10 @@ export function composeNetworkOf({
   name,
   labels = {},
 }: Pick<DockerNetwork, 'name' | 'labels'>): { project: string; key: string } | undefined {
-  const project = labels['com.docker.compose.project']
-  const key = labels['com.docker.compose.network']
+  const project = labels[composeLabels.project]
+  const key = labels[composeLabels.network]
   if (project !== undefined && key !== undefined) return { project, key }
-  const stack = labels['com.docker.stack.namespace']
+  const stack = labels[composeLabels.stack]
   if (stack === undefined || !name.startsWith(`${stack}_`)) return undefined
   return { project: stack, key: name.slice(stack.length + 1) }
 }
@@ -343,26 +344,26 @@ function readComposeLabels(
   labels: Options,
   volumesFrom: readonly string[],
 ): Pick<Container, 'service' | 'unproven' | 'compose' | 'source' | 'hook'> {
-  const project = labels['com.docker.compose.project'] ?? ''
-  const name = labels['com.docker.compose.service'] ?? ''
+  const project = labels[composeLabels.project] ?? ''
+  const name = labels[composeLabels.service] ?? ''
   if (!namePattern.test(project) || !namePattern.test(name)) return { service: undefined }
   const service = { project, name }
   const marks = Object.values(composeMarks).flatMap((key) =>
     labels[key] === undefined ? [] : [[key, labels[key]] as const],
   )
   // Compose 2 and later add the id of the image, which is a hash of the image's own labels.
-  const isProven = image !== '' && labels['com.docker.compose.image'] === image
+  const isProven = image !== '' && labels[composeLabels.image] === image
   const claim = { service, ...(!isProven && { unproven: Object.fromEntries(marks) }) }
   if (labels[composeMarks.hook]) return { ...claim, hook: { volumesFrom } }
-  const directory = labels['com.docker.compose.project.working_dir']
-  const files = labels['com.docker.compose.project.config_files']?.split(',')
+  const directory = labels[composeLabels.directory]
+  const files = labels[composeLabels.files]?.split(',')
   const source = directory && files && { source: { project, service: name, directory, files } }
   // An image that Compose has built has the project and the service as labels, but no mark.
   if (marks.length === 0) return { service: undefined, ...source }
   // Compose 1 gives a one-off container no hash.
   const hash = labels[composeMarks.service] ?? ''
-  const isOneOff = labels['com.docker.compose.oneoff'] === 'True'
-  const version = labels['com.docker.compose.version'] ?? ''
+  const isOneOff = labels[composeLabels.oneOff] === 'True'
+  const version = labels[composeLabels.version] ?? ''
   return { ...claim, compose: { hash, version, isOneOff }, ...source }
 }
 
@@ -371,7 +372,7 @@ function swarmServiceOf(container: string, labels: Options) {
   const fullName = labels['com.docker.swarm.service.name'] ?? ''
   const confirmed = /^(.+)\.[0-9a-z]+\.[0-9a-z]{25}$/.exec(container)?.[1]
   if (confirmed !== fullName || !namePattern.test(fullName)) return undefined
-  const project = labels['com.docker.stack.namespace'] ?? ''
+  const project = labels[composeLabels.stack] ?? ''
   const name = fullName.slice(project.length + 1)
   const isOfStack = project !== '' && fullName === `${project}_${name}` && namePattern.test(name)
   const service: Service = isOfStack ? { project, name } : { name: fullName }

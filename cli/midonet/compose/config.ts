@@ -29,6 +29,7 @@ export interface ServiceConfig {
   readonly ports?: readonly Port[]
   readonly expose?: readonly (string | number)[]
   readonly volumes?: readonly (string | { readonly source?: string })[]
+  readonly pre_start?: readonly object[]
   /** Set for a service that another program than Docker runs. */
   readonly provider?: object
 }

@@ -194,8 +194,10 @@ async function switchOver(
   { covered, services, signal }: Switch,
 ) {
   const { name, containers, compose, list, nameOption } = project
+  let touched: readonly string[] = []
   try {
     await release(client, name, project.config, change.config)
+    touched = services
     await recreate(project, change, services, signal)
     // The entries of `midonet allow` that the files no longer have end with a container, or here.
     const kept = new Set(containers.map(serviceOf).filter((service) => !services.includes(service)))
@@ -210,7 +212,7 @@ async function switchOver(
       restore(list.paths[0] ?? '', change.former)
       // The agent may be the cause, and the bridge does not need it.
       await release(client, name, change.config, project.config).catch(() => {})
-      await recreate(project, project, services)
+      await recreate(project, project, touched)
     } catch (second) {
       throw new CommandError(
         `${cause}\nThe way back has failed too: ${errorMessage(second)}\n` +

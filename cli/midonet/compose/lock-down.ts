@@ -1,6 +1,7 @@
 /** The commands `midonet observe` and `midonet enforce`. */
 import { policyOptionNames } from '../../../names/option-names.ts'
 import { directions } from '../../../topology/policy/entry.ts'
+import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { CommandError } from '../error.ts'
 import { changeFor, checkChange } from './change.ts'
 import { type Coverage, coverageOf } from './coverage.ts'
@@ -35,7 +36,12 @@ export async function observe(session: Session, open: readonly string[]): Promis
     (name) => hasList(project, name) && modeOf(project.config.services[name]) !== 'observe',
   )
   const opening = `This opens ${enforced.join(', ')}: the lists stay, but deny nothing until you run midonet enforce.`
-  const notes = [...coverage.notes, ...discovery.notes, ...(enforced.length > 0 ? [opening] : [])]
+  const notes = [
+    ...coverage.notes,
+    ...discovery.notes,
+    ...describeHooks(project, coverage),
+    ...(enforced.length > 0 ? [opening] : []),
+  ]
   if (await deploy(session, change, coverage.services, notes))
     say(
       `${share(project, coverage)} observed. Use the application, then run:`,
@@ -120,6 +126,15 @@ function optionsOf(project: Project): string {
     ? project.list.paths.slice(0, 1).map((path) => ` -f ${shown(path)}`)
     : []
   return needsName(project) ? ` -p ${project.name}${files.join('')}` : ''
+}
+
+function describeHooks({ config, compose }: Project, { services }: Coverage): readonly string[] {
+  const hooked = [...services.keys()].filter((name) => config.services[name]?.pre_start?.length)
+  if (hooked.length === 0 || compose.passesDnsToHooks) return []
+  return [
+    `The pre_start hook of ${hooked.join(', ')} can be observed and enforced only with Compose 5.6, ` +
+      `or with "dns": ["${dnsProxyAddress}"] in daemon.json.`,
+  ]
 }
 
 function describeOptions({ config }: Project, { services }: Coverage): readonly string[] {

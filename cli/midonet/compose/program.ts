@@ -75,6 +75,13 @@ export class Compose {
     return knowsOverride(this.#version)
   }
 
+  /** Whether it is known to give a hook the `dns` line of its service. */
+  get passesDnsToHooks(): boolean {
+    return (
+      /^\d/.test(this.#version) && this.#version.localeCompare('5.6', 'en', { numeric: true }) >= 0
+    )
+  }
+
   with(selection: Selection): Compose {
     return new Compose(this.#words, this.#version, { ...this.#selection, ...selection })
   }

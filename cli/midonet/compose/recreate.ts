@@ -3,6 +3,7 @@ import { policyOptionNames } from '../../../names/option-names.ts'
 import { groupBy } from '../../../topology/group-by.ts'
 import { directions } from '../../../topology/policy/entry.ts'
 import type { Client } from '../../client.ts'
+import { CliError } from '../../error.ts'
 import { CommandError } from '../error.ts'
 import { type Config, labelOf, ownersOf, usedNetworks } from './config.ts'
 import { isMidonet } from './coverage.ts'
@@ -43,9 +44,12 @@ export async function release(
         labelOf(to.services[name], key) === undefined,
     ),
   )
-  await Promise.all(
-    losing.map((service) => client.call('POST', '/policy/release', { project, service })),
-  )
+  const releaseOne = (service: string) =>
+    client.call('POST', '/policy/release', { project, service }).catch((error) => {
+      // The agent has no record of a service that has never had a container.
+      if (!(error instanceof CliError) || error.cause !== 'NOT_FOUND') throw error
+    })
+  await Promise.all(losing.map(releaseOne))
 }
 
 /**

@@ -12,7 +12,7 @@ import type { RoundTripWorld } from './world.ts'
 
 /** Observes a generated application, locks it down, and releases it. Returns the violations. */
 export async function tripOfProject(
-  world: RoundTripWorld,
+  worldFor: (hasHook: boolean) => Promise<RoundTripWorld>,
   seed: number,
   lane: number,
   versions: readonly ComposeVersion[],
@@ -25,6 +25,7 @@ export async function tripOfProject(
     random.pick(versions) ?? '1.29',
   )
   const { project, services, observedBy, isPasted, second } = application
+  const world = await worldFor(services.some(({ hasHook }) => hasHook))
   const deployment = new Deployment(world, application)
   const { used, unused, denied, others } = deployment.chooseTraffic(random)
   const folder = deployment.folderOf(project)

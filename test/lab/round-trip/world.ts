@@ -51,11 +51,12 @@ export class RoundTripWorld {
     this.#parts = [...parts, this.host, this.outside]
   }
 
-  static async start(): Promise<RoundTripWorld> {
+  /** `flags` are those of dockerd. */
+  static async start(flags: readonly string[] = []): Promise<RoundTripWorld> {
     const upstream = createResolver()
     const own = createResolver(privateName)
     const sites = new TlsSites(tlsNames)
-    const engine = await Engine.start([], {}, (machine) => useUpstream(machine, upstream))
+    const engine = await Engine.start(flags, {}, (machine) => useUpstream(machine, upstream))
     await engine.sh('for net in 44.1 10.38; do ip -n outside address add $net.0.0/16 dev lo; done')
     const outside = await engine.namespaceOf('outside')
     const world = new RoundTripWorld(engine, outside, [upstream, own, sites])

@@ -5,6 +5,7 @@
  * In the long form, `ROUND_TRIPS=N` runs N cases instead of a soak's duration, and `ROUND_TRIP=SEED,SEED` replays cases.
  */
 import test from 'ava'
+import { dnsProxyAddress } from '../../../topology/policy/list.ts'
 import { isLong, seed, soakMs } from '../../effort.ts'
 import type { ComposeVersion } from '../../lab/docker/compose.ts'
 import { installCommands } from '../../lab/docker/compose-folder.ts'
@@ -30,15 +31,27 @@ function* chooseCases(): Generator<number> {
 
 test('observed traffic passes under its suggestion, and other traffic does not', async (t) => {
   t.timeout(caseMs)
-  const world = await RoundTripWorld.start()
-  t.teardown(() => world.close())
-  await installCommands(world.engine, versions)
+  const start = async (flags: readonly string[]) => {
+    const started = await RoundTripWorld.start(flags)
+    t.teardown(() => started.close())
+    await installCommands(started.engine, versions)
+    return started
+  }
+  const world = await start([])
+  let proxied: Promise<RoundTripWorld> | undefined
+  // Compose 5.5 gives a hook only the DNS servers of dockerd.
+  const worldFor = async (hasHook: boolean) => {
+    if (hasHook) proxied ??= start(['--dns', dnsProxyAddress])
+    return (hasHook && proxied) || world
+  }
   const cases = chooseCases()
   const failed: number[] = []
   const runLane = async (lane: number) => {
     for (const number of cases) {
       const trip =
-        number % 2 === 0 ? tripOfProject(world, number, lane, versions) : tripOfJob(world, number)
+        number % 2 === 0
+          ? tripOfProject(worldFor, number, lane, versions)
+          : tripOfJob(world, number)
       const violations = await trip.catch((error) => [String(error)])
       console.log(
         [`ROUND_TRIP=${number} ${violations.length > 0 ? 'failed' : 'passed'}`, ...violations].join(
