@@ -1,6 +1,6 @@
 /**
- * A Docker container as the agent knows it, and its parsers for Docker's API and files. In the agent, only this file reads
- * the labels of Compose. An image can set any label, so lists take a container's service only from `provenServiceOf`.
+ * A Docker container as the agent knows it, and its parsers for Docker's API and files. In the agent, only this file
+ * reads the labels of Compose. An image can set any label, so lists take a service only from `provenServiceOf`.
  */
 import { z } from 'zod'
 import { composeLabels } from '../../names/compose.ts'

@@ -283,3 +283,15 @@ test.serial('the reverse lookup of an allowed peer works, and no other', async (
   t.deepEqual((await db.ask(nameOf(client))).addresses, ['44.1.0.99'])
   t.false(await db.reaches('44.1.0.99'), 'the confirmation opens nothing')
 })
+
+test.serial('a server that starts after its client is asked as soon as it runs', async (t) => {
+  const address = '10.70.0.53'
+  const listed = label('egress', 'api.example.com:6379 *.example.com:6379')
+  const app = await container('app', 'net', '--dns', address, ...listed)
+  for (const options of [[], label('ingress', 'app:53/udp')]) {
+    t.is((await app.ask('large.example.com')).rcode, 'SERVFAIL')
+    await serverIn(t, 'late', 'net', '--ip', address, ...options)
+    t.is((await app.ask(`${options.length}.example.com`)).rcode, 'NXDOMAIN')
+    await engine.mustDocker('rm', '-f', 'late')
+  }
+})
