@@ -10,12 +10,11 @@ import type { DnsFeature } from '../../policy/dns/feature.ts'
 import { formatProblem } from '../../problems/index.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import type { Source } from '../../runtime/trigger.ts'
-import { orAfter } from '../../runtime/wait.ts'
 import { quickDependencies, type TraceCore } from '../../trace/dependencies.ts'
 import { errorMessage } from '../../values/error.ts'
 import type { TrafficFeature } from '../feature.ts'
 import { denialTest } from '../plan/denials.ts'
-import { limits as readerLimits } from '../reader.ts'
+import { type Progress, limits as readerLimits, type TrafficReader } from '../reader.ts'
 import { acrossHosts } from './all-hosts.ts'
 import { Gaps } from './gaps.ts'
 import type { FlowLine } from './history.ts'
@@ -73,12 +72,7 @@ export function startFlows(
   watch('flows-lookups', deniedLookups.reports, (lookups) => record.addLookups(lookups))
   traffic.waitFor(() => record.settled())
   // The last read precedes the end of the worker, whose drain step is registered later.
-  scope.onDrain(() =>
-    orAfter(limits.finishMs, traffic.read(limits.finishMs), 'part', scope.clock).catch((error) => {
-      if (!isWorkerDown(error))
-        scope.warn(`cannot read the last connections for midonet flows: ${errorMessage(error)}`)
-    }),
-  )
+  scope.onDrain(() => readLast(scope, traffic))
   scope.onClose(() => record.addLookups(deniedLookups.takePending()))
   const list: FlowsFeature['list'] = async (filter) => {
     deniedLookups.flush()
@@ -90,11 +84,7 @@ export function startFlows(
         (line): FlowLine =>
           line.verdict === 'passed' || applies(line) ? line : { ...line, isFixed: true },
       )
-    const missing = [
-      ...gaps.list(filter.since),
-      ...(progress === 'part' ? [{ code: 'overload' }] : []),
-      ...(progress === 'nothing' ? [{ code: 'waiting' }] : []),
-    ].filter((gap) => filter.dropped !== true || hidesDenials(gap))
+    const missing = gapsOf(gaps, filter, progress)
     const notes = [
       ...record.notesOn(filter),
       ...record.notesOnLookups(filter),
@@ -114,6 +104,28 @@ export function startFlows(
     denied: () => record.denied(),
     usageOf: (owner) => usage.of(owner),
   }
+}
+
+async function readLast(scope: Scope, traffic: TrafficReader): Promise<void> {
+  try {
+    await traffic.read(limits.finishMs)
+  } catch (error) {
+    if (!isWorkerDown(error))
+      scope.warn(`cannot read the last connections for midonet flows: ${errorMessage(error)}`)
+  }
+}
+
+/** Returns the gaps of the record and of one query that may hide the lines of a filter. */
+function gapsOf(
+  gaps: Gaps,
+  { since, dropped }: FlowFilter,
+  progress: Progress,
+): readonly FlowGap[] {
+  return [
+    ...gaps.list(since),
+    ...(progress === 'part' ? [{ code: 'overload' }] : []),
+    ...(progress === 'nothing' ? [{ code: 'waiting' }] : []),
+  ].filter((gap) => dropped !== true || hidesDenials(gap))
 }
 
 /** The other gaps are those of the sensor, and of the server names that have passed. */
