@@ -2,6 +2,7 @@
  * The JSON output and the metrics of the latest release. The test rebuilds the topology, containers and traffic of the
  * fixtures, and expects every key, code, metric and label again.
  */
+import { once } from 'node:events'
 import { readdirSync, readFileSync } from 'node:fs'
 import test from 'ava'
 import { fixtureOf, latestRelease as release } from '../../compat/releases.ts'
@@ -99,9 +100,12 @@ async function rebuild(): Promise<Engine> {
   const script = linesOf('topology.cli').flatMap((line) => ['-e', line])
   await must(engine, 'cli', '--aliases', ...script)
   await startContainers(engine)
+  const listen = `require('net').createServer((socket) => socket.destroy()).listen(8099, () => console.log('up'))`
+  const server = engine.spawn('ip', 'netns', 'exec', 'outside', process.execPath, '-e', listen)
+  await once(server.stdout ?? server, 'data')
   // The first connection is denied, and the second is observed.
   await engine.exec('app', 'nc', '-w', '1', await engine.address6('db', 'shop'), '81')
-  await engine.exec('watched', 'nc', '-w', '1', outsideAddress, '80')
+  await engine.exec('watched', 'nc', '-w', '1', outsideAddress, '8099')
   await startSandboxes(engine)
   return engine
 }
