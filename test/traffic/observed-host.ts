@@ -126,7 +126,7 @@ export async function hostOf(t: ExecutionContext) {
       selector: selectorOf(store, names),
       queries: new HostQueries(scope, store, parts.hostId),
       refreshNames: async () => {},
-      plannerOf: async (observations: readonly Observation[]) =>
+      readPlanner: async () => (observations: readonly Observation[]) =>
         listPlanner(serviceSourcesOf(store, names), observations, []),
       containers: () => [],
       exposures: new Map(),

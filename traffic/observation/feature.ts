@@ -74,8 +74,9 @@ export function startObservations(
     selector,
     observer,
     queries: core.queries,
-    async plannerOf(observations, all) {
-      return listPlanner(core, observations, (await flows.list({ dropped: true, all })).flows)
+    async readPlanner(all) {
+      const { flows: lines } = await flows.list({ dropped: true, all })
+      return (observations) => listPlanner(core, observations, lines)
     },
     async refreshNames() {
       await docker.refresh()

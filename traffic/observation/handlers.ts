@@ -16,8 +16,10 @@ import { type ListPlanner, suggestionOf } from './suggest.ts'
 export interface ObservationDependencies extends CoverageDependencies {
   /** Updates `names` from Docker. */
   readonly refreshNames: () => Promise<void>
-  /** Returns the planner of the lists in some observations. */
-  readonly plannerOf: (observations: readonly Observation[], isAll: boolean) => Promise<ListPlanner>
+  /** Reads the denials, and returns the function that plans the lists in some observations. */
+  readonly readPlanner: (
+    isAll: boolean,
+  ) => Promise<(observations: readonly Observation[]) => ListPlanner>
 }
 
 /** Creates the handlers. */
@@ -25,12 +27,16 @@ export function observationHandlers(
   dependencies: ObservationDependencies,
   cover = coverageReader(dependencies),
 ): ObservationSource {
-  const { observer, refreshNames, plannerOf } = dependencies
+  const { observer, refreshNames, readPlanner } = dependencies
   const { observations } = observer
+  // Each waits for a silent host, and both waits in a row would exceed the time limit of the response.
+  const read = async (name: string, kind: 'network' | 'project', isAll: boolean) => {
+    const [coverage, plannerOf] = await Promise.all([cover(name, kind, isAll), readPlanner(isAll)])
+    return { ...coverage, plan: plannerOf(coverage.observations) }
+  }
   const suggest = async (network: string, isAll = false) => {
-    const { observations: found, missing, around } = await cover(network, 'network', isAll)
-    if (found[0] !== undefined)
-      return suggestionOf(found[0], around(network), await plannerOf(found, isAll))
+    const { observations: found, missing, around, plan } = await read(network, 'network', isAll)
+    if (found[0] !== undefined) return suggestionOf(found[0], around(network), plan)
     await refreshNames()
     const absent = missing.map(({ message }) => message).join(' ')
     throw new ApiError(
@@ -43,7 +49,7 @@ export function observationHandlers(
   return {
     suggest,
     async suggestProject(project, isAll = false) {
-      const { observations: found, around } = await cover(project, 'project', isAll)
+      const { observations: found, around, plan } = await read(project, 'project', isAll)
       if (found.some((observation) => observation.servicesOf(project).length === 0))
         throw new ApiError(
           'NOT_FOUND',
@@ -52,7 +58,7 @@ export function observationHandlers(
       const where = isAll ? 'any host' : 'this host'
       if (found.length === 0)
         throw new ApiError('NOT_FOUND', `project ${project} has not been observed on ${where}`)
-      return suggestProject(project, found, around, await plannerOf(found, isAll))
+      return suggestProject(project, found, around, plan)
     },
     async reset(network, project) {
       // This rejects a network without an observation.
