@@ -85,7 +85,10 @@ test.serial(
     t.regex((await h3.midonet('policy', 'suggest', 'blog')).stderr, /run on h2, and only --all/)
     t.regex(await outputOf(h1, 'policy', 'suggest', 'blog'), /add --all/)
     const suggestion = await must(h1, 'policy', 'suggest', '--all', 'blog')
-    t.regex(suggestion, /on h2, h3, .*No records were lost.*ingress: web:80.*egress: db:80/s)
+    t.regex(
+      suggestion,
+      /on h2, h3, .*No records were lost.*ingress: blog\/web:80.*egress: blog\/db:80/s,
+    )
     const json = JSON.parse(await must(h1, 'policy', 'suggest', '--all', '--json', 'shop'))
     t.like(json, { hosts: ['h2', 'h3'], isComplete: false, notes: [{ code: 'host-missing' }] })
     for (const engine of [h2, h3])
