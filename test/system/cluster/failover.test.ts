@@ -102,7 +102,7 @@ test.serial(
     )
     const flows = await must(h1, 'flows', '--all', 'db')
     t.regex(flows, /^h2 .* client2 +blog_db_1 +tcp 80 .*denied/m)
-    t.regex(flows, /blog_web_1 +blog_db_1 +tcp 80 .*allowed/)
+    t.regex(flows, /blog_web_1 on h3 +blog_db_1 +tcp 80 .*allowed/)
     for (const kind of ['hostQuery', 'hostAnswer']) await eventually(t, () => h1.objects(kind), [])
   },
 )
