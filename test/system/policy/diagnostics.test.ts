@@ -90,12 +90,13 @@ test.serial('a trace of a DNS name sends no query and opens no address', async (
   )
   t.regex(await summary('app', 'api.example.com:81'), /cannot reach .*: not in its egress list$/)
   t.regex(
-    await summary('app', 'API.example.com.:80'),
-    /addresses of api.example.com are not known.*\nAllowed by egress entry "api.example.com:80".$/,
+    await summary('app', 'WWW.example.org.:80'),
+    /addresses of www.example.org are not known.*\nAllowed by egress entry "\*.example.org:80".$/,
   )
   t.regex(await summary('app', 'outside:80'), /cannot reach .*: not in its egress list$/)
   t.regex(await summary('trial', 'secret.example.com:80'), /the connection would be denied.$/)
-  t.deepEqual(upstream.names, [])
+  // The agent looks up the exact names of an enforced list by itself.
+  t.deepEqual(upstream.names, ['api.example.com'])
   t.deepEqual(await flows(), [])
 })
 
