@@ -1,6 +1,7 @@
 /** The settings of an observed service that a suggested file must keep, or cannot override. */
 import { z } from 'zod'
 import type { Container } from '../../driver/container/record.ts'
+import { knowsOverride } from '../../names/compose.ts'
 import {
   containerOptionNames,
   policyOptionNames,
@@ -82,10 +83,9 @@ export function settingsOf(
   }
 }
 
-/** Returns whether a service's tool knows the YAML tag `!override`, which came with Compose 2.24.4. */
+/** Returns whether a service's tool knows the YAML tag `!override`. */
 export function canOverride({ compose }: ServiceSettings): boolean {
-  if (compose === undefined) return false
-  return isAtLeast(compose, '2.24.4') ?? true
+  return compose !== undefined && knowsOverride(compose)
 }
 
 /** Returns whether a container may be of one of the `jobs` of Compose 5.6. Its labels do not show that. */
