@@ -1,6 +1,5 @@
 /** The edits of a user's Compose file, and their removal. */
 import test, { type ExecutionContext } from 'ava'
-import fc from 'fast-check'
 import { parse, stringify } from 'yaml'
 import { EditError, withSettings } from '../../cli/midonet/compose/edit.ts'
 import {
@@ -10,6 +9,7 @@ import {
   withoutServices,
 } from '../../cli/midonet/compose/marks.ts'
 import { YamlText } from '../../cli/midonet/compose/yaml-text.ts'
+import fc from '../fast-check.ts'
 
 const label = (service: string, key: string, value: string) => ({
   path: ['services', service, 'labels', `org.midonet.${key}`],
@@ -103,7 +103,7 @@ test('a file in any style returns to the same bytes', (t) => {
     fc.property(project, style, (value, options) =>
       check(t, stringify(value, { ...options, compat: 'yaml-1.1' })),
     ),
-    { numRuns: 300, seed: 1 },
+    { numRuns: 300 },
   )
 })
 

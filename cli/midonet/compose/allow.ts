@@ -33,7 +33,7 @@ import {
   readPolicies,
   writtenOf,
 } from './lists.ts'
-import { describeForeign } from './plan-view.ts'
+import { formatNotes } from './plan-view.ts'
 import { needsName, type Project } from './project.ts'
 
 /** Lists the denials of a project, and allows those that the user chooses. */
@@ -82,15 +82,15 @@ export async function allow(session: Session, allowances: readonly Allowance[]):
   const live = await readLiveLists(session)
   const services = servicesOf(project).map((service) => ({ ...service, ...live.get(service.name) }))
   const amended = isManual ? [] : changedServices(await readPlan(client, { ...request, services }))
-  const foreign = plan.services
-    .filter((one) => one.project !== project.name)
-    .flatMap(describeForeign)
+  const notes = formatNotes(plan, ({ name, notes }) =>
+    notes.flatMap(({ code, message }) => (code === 'no-list' ? [] : `${name}: ${message}`)),
+  )
   if (changed.length + amended.length === 0)
-    return say(...describeNeedless(project, plan, allowances), ...foreign)
+    return say(...describeNeedless(project, plan, allowances), ...notes)
   say(...describeProject(project))
-  if (!(await consents(change, options))) return say(...foreign)
+  if (!(await consents(change, options))) return say(...notes)
   writeChange(project, change)
-  if (isManual) return say(...describeManual(project, change, hosts), ...foreign)
+  if (isManual) return say(...describeManual(project, change, hosts), ...notes)
   await amend(session, amended.map(withAddedOnly), live).catch((error) => {
     restore(project.list.paths[0] ?? '', change.former)
     throw new CommandError(`${errorMessage(error)}\nNothing was changed.`)
@@ -106,7 +106,7 @@ export async function allow(session: Session, allowances: readonly Allowance[]):
       ? [`No container was restarted. The next "up" recreates ${recreated.join(', ')}.`]
       : []),
     ...describeStart(project, change),
-    ...foreign,
+    ...notes,
   )
 }
 

@@ -93,7 +93,9 @@ export function filesOf({ Labels }: Listed, options: FileOptions): FileList {
   const found = findFiles(directory, { envFile })
   const isRenamed = !existsSync(first) && found.paths.length > 0 && found.directory === directory
   const file = [first, ...others.filter(existsSync)]
-  if (isRenamed || file.every((path) => found.paths.includes(path))) return found
+  const isSuccessor =
+    found.paths.every(existsSync) && file.every((path) => found.paths.includes(path))
+  if (isRenamed || isSuccessor) return found
   if (!existsSync(first))
     throw new CommandError(
       `project ${Labels[composeLabels.project]} was started from ${first}, which this host lacks; if a tool such as ` +

@@ -40,9 +40,12 @@ export function formatLists(services: readonly PlannedService[]): readonly strin
 }
 
 /** Returns the notes of a plan, and the commands for the lists of other projects. */
-export function formatNotes({ project, notes, services }: Plan): readonly string[] {
+export function formatNotes(
+  { project, notes, services }: Plan,
+  describe = describeOwn,
+): readonly string[] {
   const texts = services.flatMap((service) =>
-    service.project === project ? describeOwn(service) : describeForeign(service),
+    service.project === project ? describe(service) : describeForeign(service),
   )
   return [...notes.map(({ message }) => message), ...texts].map((text) =>
     text.replace(/(?<=run:) (?=midonet )/i, '\n  '),
@@ -50,11 +53,7 @@ export function formatNotes({ project, notes, services }: Plan): readonly string
 }
 
 /** Returns the commands that change the lists of another project's service. */
-export function describeForeign({
-  name: service,
-  project,
-  ...lists
-}: PlannedService): readonly string[] {
+function describeForeign({ name: service, project, ...lists }: PlannedService): readonly string[] {
   const commands = directions.flatMap((direction) =>
     (lists[direction]?.added ?? []).map(
       ({ entry }) => `  ${allowCommand({ service, direction, entry }, project)}`,

@@ -55,6 +55,10 @@ export async function openProject(options: ProjectOptions): Promise<Project> {
   const here = findFiles(process.cwd(), options)
   const named = options.projectName ?? (process.env.COMPOSE_PROJECT_NAME || undefined)
   const newest = findRunning(all.filter(isReplica), named, here)
+  const isElsewhere =
+    newest && realPath(newest.Labels[composeLabels.directory]) !== realPath(here.directory)
+  // The shell's list is that of the project in the current folder.
+  if (isElsewhere) delete process.env.COMPOSE_FILE
   const list = newest === undefined ? here : filesOf(newest, options)
   checkFiles(list)
   const program = await Compose.find(newest?.Labels[composeLabels.version])
@@ -122,15 +126,20 @@ function findRunning(
 ): Listed | undefined {
   if (name !== undefined)
     return replicas.find(({ Labels }) => Labels[composeLabels.project] === name)
-  const real = (path = '') => (existsSync(path) ? realpathSync(path) : path)
-  const directory = real(here.paths.length === 0 ? process.cwd() : here.directory)
-  const local = replicas.filter(({ Labels }) => real(Labels[composeLabels.directory]) === directory)
+  const directory = realPath(here.paths.length === 0 ? process.cwd() : here.directory)
+  const local = replicas.filter(
+    ({ Labels }) => realPath(Labels[composeLabels.directory]) === directory,
+  )
   const projects = [...new Set(local.map(({ Labels }) => Labels[composeLabels.project]))].sort()
   if (projects.length > 1)
     throw new CommandError(
       `several projects run from this folder; choose one with -p: ${projects.join(' ')}`,
     )
   return local[0]
+}
+
+function realPath(path = ''): string {
+  return existsSync(path) ? realpathSync(path) : path
 }
 
 function defaultName(list: FileList): string {

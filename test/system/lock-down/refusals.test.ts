@@ -66,11 +66,14 @@ test.serial('mistakes get a remedy, and change nothing', async (t) => {
   t.regex((await app.folder.run('cd /tmp; midonet observe')).stderr, /no Compose file here/)
   t.regex(await app.folder.inTerminal('midonet observe', 'n'), /nothing was changed\nstatus 1/)
   t.regex(await app.folder.inTerminal('midonet observe', ''), /2 of 2 services are observed/)
-  await app.folder.must(`cd /tmp; midonet enforce --yes -p ${app.project}`)
+  await app.folder.must(
+    `cd /tmp; COMPOSE_FILE=compose.yaml:other.yaml midonet enforce --yes -p ${app.project}`,
+  )
   await refuses(t, app, 'allow --yes', /specify a service and an entry/)
   await refuses(t, app, 'allow web db:80', /add --yes/)
   await refuses(t, app, 'allow --yes wbe db:80', /web/)
   await refuses(t, app, 'allow --yes web https://example.com', /invalid entry/)
+  t.regex(await app.folder.must('midonet allow --dry-run web dbb:80'), /Did you mean db\?/)
   await app.folder.must('chmod a-w compose.override.yaml')
   await refuses(t, app, 'allow --yes web db:80', /you may not write compose.override.yaml/)
   await app.folder.must('mv compose.yaml moved')
