@@ -12,6 +12,7 @@ import { isWorkerDown } from '../../core/worker/down.ts'
 import type { Container } from '../../driver/container/record.ts'
 import { jobAlias, jobOfNetwork } from '../../names/job.ts'
 import type { JudgedQuery } from '../../policy/dns/lookups.ts'
+import { reversedAddress } from '../../policy/dns/reverse.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
@@ -24,7 +25,7 @@ import type { Store } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import type { Connection, Gap, TrafficEvents } from '../connection.ts'
 import type { DeniedLookup } from '../denied-lookups.ts'
-import type { SightingDependencies } from '../sighting.ts'
+import { observedEndpoint, type SightingDependencies } from '../sighting.ts'
 import { causeOfConnection, causeOfLookup } from './cause.ts'
 import { lineOf } from './line.ts'
 import { type Loss, Run } from './run.ts'
@@ -132,8 +133,13 @@ export class Recorder {
       for (const connection of connections) this.#addConnection(connection)
       for (const gap of gaps) this.#addGap(gap)
     })
-    watch('queries', dependencies.queries, ({ endpoint, name, verdict, isIncidental }) => {
-      if (verdict === 'allowed' && isIncidental !== true)
+    watch('queries', dependencies.queries, ({ endpoint, name, verdict, isIncidental, sibling }) => {
+      // The entry of a name that confirms a reverse lookup keeps both lookups working.
+      const needsEntry =
+        isIncidental !== true ||
+        ((sibling ?? reversedAddress(name)) === undefined &&
+          observedEndpoint(dependencies, endpoint))
+      if (verdict === 'allowed' && needsEntry)
         this.#add(endpoint, () => lookupLine(verdict, name || '.', 1))
     })
     watch('lookups', dependencies.deniedLookups, ({ endpoint, name, isObserved, queries }) =>

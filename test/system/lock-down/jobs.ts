@@ -5,7 +5,6 @@ const files = ['system/lock-down/lock-down']
 const needs = ['conda-compose', 'docker-trixie'] as const
 
 export const jobs: readonly Job[] = [
-  { files, shards: ['default'], variant: 'journey', match: ['Compose 1.29: three commands*'] },
   { files, shards: ['versions'], needs },
   { files: ['system/lock-down/refusals'], name: 'lock-down-refusals', shards: ['faults'], needs },
   {

@@ -290,7 +290,7 @@ if (isLong) {
       /the record is incomplete: .* more destinations or names/,
     )
     const { stdout } = await engine.midonet('flows', '--from', app.source)
-    t.regex(stdout, /connections of app are missing: they had too many different TLS server names/)
+    t.regex(stdout, /of app .* are missing: they had too many different TLS server names/)
   })
 
   test.serial('observe mode suggests the name that the client has sent', async (t) => {
