@@ -250,7 +250,7 @@ test.serial('the reverse lookup of an allowed peer works, and no other', async (
     ...label('ingress', 'any:80 44.1.3.0/24:81'),
   ]
   const db = await container('db', 'net', '-p', '8080:80', ...lists)
-  const reverse = async (address: string) => {
+  const reverse = async (address: string, from = db) => {
     const name = `${address.split('.').reverse().join('.')}.in-addr.arpa`
     const query = dns.encode({
       id: 1,
@@ -258,7 +258,7 @@ test.serial('the reverse lookup of an allowed peer works, and no other', async (
       questions: [{ name, type: 'PTR' }],
     })
     const [answer] =
-      dns.decode((await exchange(db.namespace, dockerResolver, query)) ?? query).answers ?? []
+      dns.decode((await exchange(from.namespace, dockerResolver, query)) ?? query).answers ?? []
     return answer?.type === 'PTR' ? answer.data : undefined
   }
   await db.address()
@@ -282,6 +282,13 @@ test.serial('the reverse lookup of an allowed peer works, and no other', async (
   t.is(await reverse(client), nameOf(client))
   t.deepEqual((await db.ask(nameOf(client))).addresses, ['44.1.0.99'])
   t.false(await db.reaches('44.1.0.99'), 'the confirmation opens nothing')
+
+  // The entry of the confirmed name is what lets a job repeat both lookups.
+  const trial = await container('trial', 'net', ...label('observe', 'true'))
+  t.is(await reverse(client, trial), nameOf(client))
+  await trial.ask(nameOf(client))
+  const listOf = () => output('policy', 'report', 'trial', '--list')
+  await eventually(t, listOf, (text) => text.includes(`${nameOf(client)}/icmp`))
 })
 
 test.serial('a server that starts after its client is asked as soon as it runs', async (t) => {
