@@ -1,4 +1,4 @@
-/** The steps of a change: its announcement, the files, the containers, and the way back after a failure. */
+/** The steps of a change: its announcement, the files, the containers, and the rollback after a failure. */
 import { isDeepStrictEqual } from 'node:util'
 import { join as shellLine } from 'shlex'
 import type { ContainerSummary } from '../../../api/inspect-view.ts'
@@ -215,7 +215,7 @@ async function switchOver(
       await recreate(project, project, touched)
     } catch (second) {
       throw new CommandError(
-        `${cause}\nThe way back has failed too: ${errorMessage(second)}\n` +
+        `${cause}\nThe rollback has failed too: ${errorMessage(second)}\n` +
           'The volumes are kept. Fix the cause, and run:\n' +
           `  ${compose.commandFor(list, nameOption)} up -d`,
       )

@@ -87,7 +87,8 @@ export function describeChange({ texts, former }: Change): readonly string[] {
 function changedLines({ texts, former, list }: Change, path: string): readonly string[] {
   const title = `--- ${shown(path)}`
   if (!list.paths.includes(path) && !/\.ya?ml$/.test(path)) return [title, '  COMPOSE_FILE changes']
-  const [before, after] = [settingsIn(former.get(path)), settingsIn(texts.get(path))]
+  const before = settingsIn(former.get(path))
+  const after = settingsIn(texts.get(path))
   const only = (own: readonly string[], other: readonly string[], sign: string) => {
     const common = new Set(other)
     return own.filter((line) => !common.has(line)).map((line) => `${sign} ${line}`)
