@@ -63,7 +63,8 @@ export function containerFields(
   { containerOf }: Naming,
   { from, to }: Endpoints,
 ): Pick<FlowLine, 'fromContainer' | 'toContainer'> {
-  const [fromContainer, toContainer] = [from, to].map((id) => (id ? containerOf?.(id) : undefined))
+  const fromContainer = from ? containerOf?.(from) : undefined
+  const toContainer = to ? containerOf?.(to) : undefined
   return { ...(fromContainer && { fromContainer }), ...(toContainer && { toContainer }) }
 }
 

@@ -74,7 +74,8 @@ export async function deploy(
 
 /** Writes the files of a change, or none of them. @throws CommandError */
 export function writeChange({ list, stored }: Project, { texts, former }: Change): void {
-  const [edited] = [...stored, ...former].find(([path, text]) => readText(path) !== text) ?? []
+  const expected = new Map([...stored, ...former])
+  const edited = [...expected.keys()].find((path) => readText(path) !== expected.get(path))
   if (edited !== undefined)
     throw new CommandError(`${shown(edited)} has changed in the meantime; run the command again`)
   const written = new Map<string, string | undefined>()
@@ -211,7 +212,12 @@ async function switchOver(
     try {
       restore(list.paths[0] ?? '', change.former)
       // The agent may be the cause, and the bridge does not need it.
-      await release(client, name, change.config, project.config).catch(() => {})
+      await release(client, name, change.config, project.config).catch((failure) =>
+        say(
+          `The agent may still expect the new lists: ${errorMessage(failure)}`,
+          `  midonet policy release ${name}`,
+        ),
+      )
       await recreate(project, project, touched)
     } catch (second) {
       throw new CommandError(
