@@ -1,5 +1,5 @@
 /**
- * The ids of the objects that the driver generates for endpoints, networks, security groups and Swarm services.
+ * The ids of the objects that the driver generates for endpoints, networks, security groups and services.
  *
  * An id is the only record of a generated object's owner and role. The ids are stored, so they must not change.
  * Network policies, uplinks and service ports have their ids in policy/ids.ts, uplink.ts and service-port.ts.
@@ -9,6 +9,9 @@ const securityGroupPrefix = 'security-group:'
 
 /** The id prefix of the load balancing objects of Swarm services. */
 export const swarmPrefix = 'swarm:'
+
+/** The id prefix of the load balancing objects that the VIP label creates. */
+export const labelPrefix = 'label:'
 
 /** Returns the id of a generated object's owner. The caller must check that such an object exists. */
 export function ownerIdOf(id: string): string | undefined {
@@ -78,6 +81,11 @@ export function internalRouteId(routerPort: string, index: number): string {
 }
 
 /** Returns whether a load balancing object belongs to a Swarm service. */
-export function isOfService(id: string): boolean {
+export function isOfSwarm(id: string): boolean {
   return id.startsWith(swarmPrefix)
+}
+
+/** Returns whether a load balancing object was generated for a Swarm service or for the VIP label. */
+export function isOfService(id: string): boolean {
+  return isOfSwarm(id) || id.startsWith(labelPrefix)
 }

@@ -1,6 +1,6 @@
 /** The index keys (marks) of an object: the objects that it references and the values that it claims exclusively. */
 
-import { canonicalAddress, subnetOf } from './cidr.ts'
+import { canonicalAddress, isIpv6, subnetOf } from './cidr.ts'
 import type {
   BridgePort,
   Condition,
@@ -81,6 +81,16 @@ export function memberMark(group: string, address = ''): string {
 /** Returns the mark of the networks on a bridge or a router. Unlike `referenceMark`, it does not include ports. */
 export function deviceMark(kind: 'bridge' | 'router', id: string): string {
   return `networks ${kind}/${id}`
+}
+
+/** Returns the mark of the pools that the VIP label has created on a bridge. */
+export function labelPoolMark(bridge: string): string {
+  return `label pool ${bridge}`
+}
+
+/** Returns the mark of the pool members whose container has an endpoint. */
+export function servedMark(endpoint: string): string {
+  return `served by ${endpoint}`
 }
 
 /** Returns the mark of a network's endpoints that have a policy. */
@@ -251,7 +261,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
       return [{ mark: `bgp network ${value.router} ${subnetOf(value.prefix)}`, problem }]
     }
     case 'poolMember':
-      return [serverClaim(value)]
+      return value.copyOf === undefined ? [serverClaim(value)] : []
     case 'balancerPool':
     case 'healthMonitor':
     case 'bridge':
@@ -378,6 +388,8 @@ export function routerAddressesOf({ addresses, addresses6 }: RouterPort): readon
 function plainMarksOf({ kind, value }: Entry): readonly string[] {
   if (kind === 'pool') return subnetMarks(kind, value.subnet)
   if (kind === 'natShare') return [natZoneMark(value.zone)]
+  if (kind === 'balancerPool') return value.label ? [labelPoolMark(value.label.bridge)] : []
+  if (kind === 'poolMember') return value.endpoint ? [servedMark(value.endpoint)] : []
   if (kind === 'network')
     return [
       ...[...value.subnets, ...value.subnets6].flatMap(({ subnet }) => subnetMarks(kind, subnet)),
@@ -494,8 +506,9 @@ export function listenClaim({ loadBalancer, address, protocol, port }: Vip): Cla
 }
 
 /** Returns the claim that prevents a server from being in a pool twice. */
-export function serverClaim({ pool, address, port }: PoolMember): Claim {
-  const where = `${canonicalAddress(address)}:${port}`
+export function serverClaim({ pool, address, port, container }: PoolMember): Claim {
+  const family = isIpv6(address) ? ' (IPv6)' : ''
+  const where = container ? `${container}:${port}${family}` : `${canonicalAddress(address)}:${port}`
   return {
     mark: `member ${pool} ${where}`,
     problem: `${where} is already in pool ${pool}; use the existing member`,

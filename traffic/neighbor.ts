@@ -3,10 +3,10 @@ import { listedServiceOf } from '../driver/container/name-patterns.ts'
 import type { Service } from '../driver/container/record.ts'
 import type { Selector } from '../driver/container/select.ts'
 import { networksAround } from '../driver/model/policy/peers.ts'
-import { namedVipsOn } from '../driver/model/swarm/service-ids.ts'
 import type { RecentContainers } from '../policy/recent.ts'
 import { outdatedHosts } from '../topology/host-format.ts'
 import type { DockerName, Network } from '../topology/model.ts'
+import { namedVipsOn } from '../topology/named-vip.ts'
 import type { Reader } from '../topology/store/store.ts'
 import { indexed } from '../values/cache.ts'
 import { contains } from '../values/lookup.ts'
@@ -93,13 +93,14 @@ function bridgesOfNamesakes(
 }
 
 function nameVip(recent: RecentContainers, own: Network, address: string): Neighbor | undefined {
-  const vip = networksAround(recent.reader, own)
-    .flatMap((network) => namedVipsOn(recent.reader, network))
-    .find((named) => named.address === address)
-  if (vip === undefined) return undefined
-  return {
-    name: vip.names[0] ?? '',
-    network: recent.names(vip.network)[0] ?? '',
-    needsNetwork: recent.network(vip.network)?.bridge !== own.bridge,
+  for (const network of networksAround(recent.reader, own)) {
+    const vip = namedVipsOn(recent.reader, network).find((named) => named.address === address)
+    if (vip === undefined) continue
+    return {
+      name: vip.names[0] ?? '',
+      network: recent.names(network.id)[0] ?? '',
+      needsNetwork: vip.bridge !== own.bridge,
+    }
   }
+  return undefined
 }

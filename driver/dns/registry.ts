@@ -8,6 +8,7 @@ import { addressOf } from '../../topology/cidr.ts'
 import { mayWriteFormat } from '../../topology/host-format.ts'
 import type { DeadHosts } from '../../topology/liveness.ts'
 import type { DockerName, Endpoint, Network } from '../../topology/model.ts'
+import { namedVipsOn } from '../../topology/named-vip.ts'
 import { tasksPrefix } from '../../topology/policy/name-scope.ts'
 import { deviceMark } from '../../topology/references.ts'
 import { marked, referrers } from '../../topology/referrers.ts'
@@ -24,7 +25,6 @@ import {
   putNames,
 } from '../model/policy/peers.ts'
 import { putRenamed } from '../model/policy/renamed.ts'
-import { namedVipsOn } from '../model/swarm/service-ids.ts'
 import type { HostEntry } from './hosts-file.ts'
 import { NameOwners } from './owners.ts'
 

@@ -2,9 +2,9 @@
 import { LRUCache } from 'lru-cache'
 import { lookUpNames, type Names } from '../../names/names.ts'
 import { isOfService } from '../../topology/generated.ts'
+import { endpointOfMember } from '../../topology/pool-member.ts'
 import type { Change, Reader } from '../../topology/store/store.ts'
 import { valueAt } from '../../values/lookup.ts'
-import { endpointOfMember } from '../model/swarm/service-ids.ts'
 import type { DockerContainer, DockerNetwork } from './docker.ts'
 
 /** The limits of the table. */

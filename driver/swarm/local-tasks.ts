@@ -9,14 +9,14 @@ import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore } from '../../runtime/trigger.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
-import { isOfService } from '../../topology/generated.ts'
+import { isOfSwarm } from '../../topology/generated.ts'
 import type { PoolMember } from '../../topology/model.ts'
+import { endpointOfMember } from '../../topology/pool-member.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Change, Draft, Reader, Store } from '../../topology/store/store.ts'
 import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
-import { memberOf } from '../model/swarm/service.ts'
-import { endpointOfMember, poolId } from '../model/swarm/service-ids.ts'
+import { memberOf, poolId } from '../model/swarm/service.ts'
 
 /** The intervals of the watcher. */
 export const limits = {
@@ -48,7 +48,7 @@ export class LocalTasks {
     this.#scope = scope
     this.#dependencies = dependencies
     const isRelevant = ({ kind, id }: Change) =>
-      isOfService(id) || (kind === 'endpoint' && this.#activated.size > 0)
+      isOfSwarm(id) || (kind === 'endpoint' && this.#activated.size > 0)
     this.loop = scope.loop({
       name: 'swarm-tasks',
       triggers: [
@@ -85,7 +85,7 @@ export class LocalTasks {
   #noteActive(): void {
     const { store, host } = this.#dependencies
     for (const member of store.list('poolMember')) {
-      if (!isOfService(member.id) || member.status !== 'active') continue
+      if (!isOfSwarm(member.id) || member.status !== 'active') continue
       const endpoint = endpointOfMember(store, member)
       if (endpoint?.host === host && !this.#activated.has(member.id))
         this.#activated.set(member.id, endpoint.id)

@@ -10,7 +10,7 @@ import type { Findings } from '../../runtime/health.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore } from '../../runtime/trigger.ts'
-import { isOfService } from '../../topology/generated.ts'
+import { isOfSwarm } from '../../topology/generated.ts'
 import type { Change, Reader, Store } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import { isMidonetLabel } from '../container/label-keys.ts'
@@ -152,12 +152,12 @@ function findIgnoredLabel({ name: service, ownLabels }: DockerService): Problem 
 
 /** Returns whether the store still has objects of Swarm services. */
 function hasServiceObjects(store: Store): boolean {
-  return store.list('balancerPool').some(({ id }) => isOfService(id))
+  return store.list('balancerPool').some(({ id }) => isOfSwarm(id))
 }
 
 function serviceObjects(reader: Reader): readonly object[] {
   return (['balancerPool', 'vip', 'poolMember'] as const).flatMap((kind) =>
-    reader.list(kind).filter(({ id }) => isOfService(id)),
+    reader.list(kind).filter(({ id }) => isOfSwarm(id)),
   )
 }
 

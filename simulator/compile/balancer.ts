@@ -114,8 +114,8 @@ export class Balancers {
       if (monitor?.adminUp !== true || balancer?.adminUp !== true) return []
       const { router } = balancer
       if (router === undefined) return []
-      // A member without a fixed port cannot be probed.
-      if (member.port === anyPort) return []
+      // A member without a fixed port or a container cannot be probed.
+      if (member.port === anyPort || member.unready === 'stopped') return []
       return [{ member, address: addressOf(member), router, monitor }]
     })
     return this.#monitored
@@ -279,8 +279,10 @@ function settingsOf(vip: Vip, members: readonly VirtualMember[], book: AddressBo
 }
 
 function compileMember(member: PoolMember, pool: BalancerPool, book: AddressBook): VirtualMember {
-  const isWell = member.status !== 'inactive'
-  const isUp = pool.adminUp && member.adminUp
+  const { unready } = member
+  const isDraining = unready === 'stopping' || unready === 'paused'
+  const isWell = member.status !== 'inactive' && (unready === undefined || isDraining)
+  const isUp = pool.adminUp && member.adminUp && !isDraining
   return {
     id: member.id,
     tag: serverTag(member.id),

@@ -12,6 +12,8 @@ const tpPortSchema = z.int().min(0).max(65_535)
 
 const portSchema = z.int().min(1).max(65_535)
 
+const protocolSchema = z.enum(['tcp', 'udp'])
+
 /** A load balancer. A router has at most one, and ignores it while it is down. */
 export const loadBalancerSchema = z.strictObject({
   id: idSchema,
@@ -31,8 +33,12 @@ export const balancerPoolSchema = z.strictObject({
   /** A pool that is down accepts no new connections, as if all its members were down. */
   adminUp: z.boolean(),
   healthMonitor: idSchema.optional(),
-  /** The name and aliases of a Swarm service, by which network policies allow its VIP. */
+  /** The names of a service's VIP (named-vip.ts). */
   peerNames: z.array(hostNameSchema).min(1).max(32).optional(),
+  /** Present if the members are the containers on a bridge that have one project and one value of the VIP label. */
+  label: z
+    .strictObject({ bridge: idSchema, project: hostNameSchema.optional(), name: hostNameSchema })
+    .optional(),
 })
 
 /** A backend server for the VIPs of its address family. Port 0 preserves the connection's destination port. */
@@ -47,6 +53,20 @@ export const poolMemberSchema = z.strictObject({
   adminUp: z.boolean(),
   /** The result of health checks. A member without a status counts as healthy. */
   status: z.enum(['active', 'inactive']).optional(),
+  /** The name of the container or service that the member follows. `address` is then the last one that it had. */
+  container: hostNameSchema.optional(),
+  /** The member whose service has this one's container as a further replica. */
+  copyOf: idSchema.optional(),
+  /** The endpoint of the member's container. The agents write it and the next two fields. */
+  endpoint: idSchema.optional(),
+  /** Why the container gets no new connections. It keeps the established ones while it is `stopping` or `paused`. */
+  unready: z.enum(['starting', 'unhealthy', 'paused', 'stopping', 'stopped']).optional(),
+  /** The ports that the container's label publishes. Its VIP has those of all members. */
+  published: z
+    .array(z.strictObject({ protocol: protocolSchema, hostPort: portSchema, port: portSchema }))
+    .min(1)
+    .max(256)
+    .optional(),
 })
 
 /** An address and port whose connections are balanced over a pool. Port 0 matches ports without another VIP. */
@@ -56,7 +76,7 @@ export const vipSchema = z.strictObject({
   loadBalancer: idSchema,
   pool: idSchema,
   address: eitherIpSchema,
-  protocol: z.enum(['tcp', 'udp']),
+  protocol: protocolSchema,
   port: tpPortSchema,
   /** `sourceIp` sends all connections of a client to the same member. */
   persistence: z.enum(['none', 'sourceIp']),

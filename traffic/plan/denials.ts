@@ -1,11 +1,11 @@
 /** The recorded denials that the lists would repeat, and the entries that would end them. */
 import type { Flow, FlowContainer } from '../../api/inspect-view.ts'
 import type { Denial } from '../../api/plan.ts'
-import { namedVipsOn } from '../../driver/model/swarm/service-ids.ts'
 import { findOtherServer } from '../../policy/decision.ts'
 import { addressOf, hostCidr, isWithin } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
+import { namedVipsOn } from '../../topology/named-vip.ts'
 import {
   type Direction,
   formatEntry,

@@ -8,6 +8,7 @@ import { completeGroup, updateMembers } from '../../../topology/address-group.ts
 import { addressesOfEndpoint } from '../../../topology/endpoint.ts'
 import { groupBy } from '../../../topology/group-by.ts'
 import type { DockerName, Endpoint, Network } from '../../../topology/model.ts'
+import { type NamedVip, namedVipsOn } from '../../../topology/named-vip.ts'
 import {
   type ContainerPeer,
   containerPeerOf,
@@ -20,7 +21,6 @@ import { groupOfPeer, peerGroupsOf } from '../../../topology/policy/name-scope.t
 import { deviceMark, policyMark } from '../../../topology/references.ts'
 import { marked, referrers } from '../../../topology/referrers.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
-import { type NamedVip, namedVipsOn, stackServiceOf } from '../swarm/service-ids.ts'
 
 /** Returns the networks whose containers the lists on a network can name: those on its bridge and on its router. */
 export function networksAround(reader: Reader, { bridge, router }: Network): readonly Network[] {
@@ -172,11 +172,13 @@ export function putVipNames(
     // Docker may have given the address to a container before the service's removal is seen.
     const isKept = (id: string) =>
       (before.address === now?.address && groups.includes(id)) ||
-      referrers(draft, 'endpoint', 'network', before.network).some(
-        (endpoint) =>
-          addressesOfEndpoint(endpoint).includes(before.address) &&
-          groupsOf(draft, endpoint).includes(id),
-      )
+      networksOf(draft, before)
+        .flatMap(({ id }) => referrers(draft, 'endpoint', 'network', id))
+        .some(
+          (endpoint) =>
+            addressesOfEndpoint(endpoint).includes(before.address) &&
+            groupsOf(draft, endpoint).includes(id),
+        )
     const former = groupsOfVip(draft, before).filter((id) => !isKept(id))
     change(draft, former, { come: [], gone: [before.address] })
   }
@@ -200,11 +202,13 @@ export function groupsOf(reader: Reader, endpoint: Endpoint): readonly string[] 
   return stored === undefined ? [] : groupsOfNames(reader, endpoint.network, stored)
 }
 
+function networksOf(reader: Reader, { bridge }: NamedVip): readonly Network[] {
+  return marked(reader, 'network', deviceMark('bridge', bridge))
+}
+
+/** The hosts may have different names for the network. */
 function groupsOfVip(reader: Reader, vip: NamedVip): readonly string[] {
-  return groupsOfNames(reader, vip.network, {
-    names: vip.names,
-    project: stackServiceOf(vip)?.project,
-  })
+  return [...new Set(networksOf(reader, vip).flatMap(({ id }) => groupsOfNames(reader, id, vip)))]
 }
 
 type Named = Pick<DockerName, 'project' | 'otherNames'> & { readonly names: readonly string[] }

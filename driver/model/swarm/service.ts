@@ -11,13 +11,13 @@
  * VIP on all hosts, on the network through which the tasks reply.
  */
 import { deleteCascading, partsOf } from '../../../topology/cascade.ts'
-import { isOfService, swarmPrefix } from '../../../topology/generated.ts'
+import { isOfSwarm, swarmPrefix } from '../../../topology/generated.ts'
 import type { Kind, Network, ObjectOf } from '../../../topology/model.ts'
+import { namedVipOf, vipId } from '../../../topology/named-vip.ts'
 import { hostNameSchema } from '../../../topology/schema/field.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
 import type { DockerService, DockerTask } from '../../engine/docker-swarm.ts'
 import { putVipNames } from '../policy/peers.ts'
-import { namedVipOf, poolId, vipId } from './service-ids.ts'
 
 const protocols = ['tcp', 'udp'] as const
 
@@ -30,6 +30,11 @@ export const limits = {
   /** The maximum number of names by which policies can refer to a VIP. */
   names: 32,
 } as const
+
+/** Returns the id of a service's pool on a network. */
+export function poolId(service: string, network: string): string {
+  return `${swarmPrefix}${service}:${network}`
+}
 
 /** Returns the Swarm networks that have a router. Freed networks are included until their services are removed. */
 export function networksServed(reader: Reader): readonly Network[] {
@@ -50,7 +55,7 @@ export function findAbsent(reader: Reader, services: readonly DockerService[]): 
   const tasks = new Set(
     services.flatMap((service) => [...service.tasks.map(({ id }) => id), ...(service.ended ?? [])]),
   )
-  const served = reader.list('balancerPool').filter(({ id }) => isOfService(id))
+  const served = reader.list('balancerPool').filter(({ id }) => isOfSwarm(id))
   const pools = new Set(served.filter(({ id }) => listed.has(idOf(id))).map(({ id }) => id))
   const members = reader.list('poolMember').filter(({ pool }) => pools.has(pool))
   const absent = (ids: readonly string[], known: ReadonlySet<string>) => [
@@ -123,12 +128,12 @@ export function planServices(
       pools.add(putService(draft, network, { ...service, address: vip.address }, kept))
     }
   for (const { id } of draft.list('balancerPool')) {
-    if (!isOfService(id) || pools.has(id) || kept.has(idOf(id))) continue
+    if (!isOfSwarm(id) || pools.has(id) || kept.has(idOf(id))) continue
     putVipNames(draft, namedVipOf(draft, id), undefined)
     deleteCascading(draft, 'balancerPool', id)
   }
   for (const { id } of draft.list('loadBalancer'))
-    if (isOfService(id) && partsOf(draft, 'loadBalancer', id).length === 0)
+    if (isOfSwarm(id) && partsOf(draft, 'loadBalancer', id).length === 0)
       draft.delete('loadBalancer', id)
 }
 
@@ -175,7 +180,7 @@ function putService(
       adminUp: true,
     })
   }
-  putVipNames(draft, before, { network: network.id, address, names })
+  putVipNames(draft, before, namedVipOf(draft, pool))
   const members = service.tasks
     .slice(0, limits.tasks)
     .flatMap((task) => memberOf(task, pool, network.id))
