@@ -34,6 +34,7 @@ import { holdEndpoints } from '../driver/container/decide.ts'
 import { type Driver, startDriver } from '../driver/driver.ts'
 import type { StartedDriver, TimedCall } from '../driver/plugin/server.ts'
 import { openPluginSockets } from '../driver/sockets.ts'
+import { VipPorts } from '../driver/vip-ports.ts'
 import { startGateway } from '../gateway/gateway.ts'
 import { migrateStateDirectory } from '../migrations/state-directory.ts'
 import { Emitter } from '../runtime/emitter.ts'
@@ -139,15 +140,7 @@ async function startSecondPhase(
   })
   const liveness = new Liveness(scope, store, hostId, platform.probeKernel)
   const shared = { settings, timers, hostId, store, liveness, links, deletionGuard }
-  const gateway = startGateway(scope, {
-    store,
-    links,
-    hostId,
-    deletionGuard,
-    isForwarding: () => forwarding.isForwarding,
-    checkMs: timers.gatewayCheck,
-    ...platform.firewall,
-  })
+  const { gateway, vipPorts } = openGateway(scope, shared, platform, () => forwarding.isForwarding)
   const forwarding = superviseWorker(scope, dependencies, { store, hostId, isEncryptedOnly })
   announceBalancing(scope, store, hostId, () => forwarding.balances)
   const features = new FeatureList<StatusSections>(scope)
@@ -161,6 +154,7 @@ async function startSecondPhase(
     client,
     access,
     settled,
+    vipPorts,
     memoryBytes: usableMemory(),
     resolvePublishedPort: (address, port) => gateway.proxyTarget(address, port),
   })
@@ -185,8 +179,22 @@ async function startSecondPhase(
   const timed = (call: TimedCall) => driverCalls.emit(call)
   return {
     driver: { context, names, starting: forwarding.started(), timed },
-    api: createApi({ store, names, settled, drainBefore: features.drainBefore, routes }),
+    api: createApi({ store, names, settled, drainBefore: features.drainBefore, vipPorts, routes }),
   }
+}
+
+/** The ports of VIPs precede the gateway, whose first pass would otherwise withdraw them. */
+function openGateway(
+  scope: Scope,
+  core: Pick<Core, 'settings' | 'timers' | 'hostId' | 'store' | 'links' | 'deletionGuard'>,
+  { firewall }: Platform,
+  isForwarding: () => boolean,
+) {
+  const { settings, timers, ...host } = core
+  const vipPorts = new VipPorts(scope, { ...host, stateDir: settings.stateDir })
+  const checkMs = timers.gatewayCheck
+  const gateway = startGateway(scope, { ...host, vipPorts, isForwarding, checkMs, ...firewall })
+  return { gateway, vipPorts }
 }
 
 /** Opens the store, and enters this host into it. Returns the settings with which the agent runs. */

@@ -37,6 +37,7 @@ import { pageOf, readListQuery } from './query.ts'
 import { readRequest } from './request.ts'
 import { afterCommit } from './routes.ts'
 import { redact, redactAll } from './secret.ts'
+import { checkVipPorts, type PortOwnerLookup } from './vip-ports.ts'
 import { Watchers } from './watch.ts'
 
 /** The time limit for a commit. */
@@ -52,15 +53,19 @@ export type DrainBefore = <T>(
 export interface ObjectsDependencies {
   readonly drainBefore?: DrainBefore | undefined
   readonly store: Store
+  readonly vipPorts?: PortOwnerLookup | undefined
   /** Resolves when the datapath and the gateway reflect a revision. */
   readonly settled?: ((revision: Revision) => Promise<void>) | undefined
 }
 
 /** Creates the router for `/v1`. */
-export function createObjectsRouter({ store, settled, drainBefore }: ObjectsDependencies): Router {
+export function createObjectsRouter(dependencies: ObjectsDependencies): Router {
+  const { store, settled } = dependencies
   const router = Router({ caseSensitive: true, strict: true })
-  const commit = async (operations: readonly Operation[], caller: Response) =>
-    commitTo(store, operations, caller, { settled, drainBefore })
+  const commit = async (operations: readonly Operation[], caller: Response) => {
+    await checkPorts(dependencies, operations, caller)
+    return commitTo(store, operations, caller, dependencies)
+  }
   const watchers = new Watchers(store, settled)
 
   router.get('/', (_, response) => {
@@ -74,7 +79,7 @@ export function createObjectsRouter({ store, settled, drainBefore }: ObjectsDepe
     const { done, revision } = await commit(readTransaction(request), response)
     response.json({ revision, results: done.map(({ created: _, ...result }) => result) })
   })
-  router.post('/transaction/check', async (request, response) => check(store, request, response))
+  router.post('/transaction/check', (request, response) => check(dependencies, request, response))
   router.get('/:kind', async (request, response) => {
     const kind = readKind(request.params.kind)
     sendPage(request, response, redactAll(kind, listComplete(store, kind)))
@@ -141,8 +146,25 @@ function readTransaction({ body }: Request): readonly Operation[] {
   return readOperations(readRequest('transaction', transactionSchema, body))
 }
 
-async function check(store: Store, request: Request, response: Response): Promise<void> {
+async function checkPorts(
+  { store, vipPorts }: ObjectsDependencies,
+  operations: readonly Operation[],
+  caller: Response,
+): Promise<void> {
+  const mayPublish = ({ kind, op }: Operation) => kind === 'vip' && op !== 'delete'
+  if (vipPorts === undefined || !operations.some(mayPublish)) return
+  const work = checkVipPorts(store, vipPorts, (draft) => applyNoting(caller, draft, operations))
+  await within(limits.commitMs, 'the store timed out; try again', work)
+}
+
+async function check(
+  dependencies: ObjectsDependencies,
+  request: Request,
+  response: Response,
+): Promise<void> {
+  const { store } = dependencies
   const operations = readTransaction(request)
+  await checkPorts(dependencies, operations, response)
   const work = store.check((draft) => applyNoting(response, draft, operations))
   await within(limits.commitMs, 'the store timed out; try again', work)
   response.status(204).end()

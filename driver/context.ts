@@ -2,7 +2,7 @@
 
 import type { Links } from '../datapath/link.ts'
 import type { KeyedMutex } from '../runtime/mutex.ts'
-import type { Endpoint } from '../topology/model.ts'
+import type { Endpoint, PortMapping, Vip } from '../topology/model.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { within } from './error.ts'
 import type { HostPorts } from './host-ports.ts'
@@ -25,6 +25,11 @@ export interface DriverState {
   readonly locks: KeyedMutex
   /** The host ports that are reserved for published container ports. */
   readonly ports: HostPorts
+  /** The host ports of VIPs (vip-ports.ts). */
+  readonly vipPorts: {
+    holderOf(mapping: PortMapping): string | undefined
+    ownerOf(protocol: Vip['protocol'], hostPort: number): Promise<string | undefined>
+  }
   /** The exposed ports by endpoint id (plugin/port-info.ts). */
   readonly exposedPorts: Map<string, readonly object[]>
   /** Records a repair. */

@@ -44,6 +44,7 @@ import { followStoredLists } from './reconcile/stored-lists.ts'
 import type { Sandboxes } from './sandboxes.ts'
 import { LocalTasks } from './swarm/local-tasks.ts'
 import { ServiceWatch } from './swarm/service-watch.ts'
+import type { VipPorts } from './vip-ports.ts'
 
 /** The agent's access to containers. */
 export interface ContainerAccess {
@@ -80,6 +81,7 @@ export interface DriverDependencies {
   readonly settled: (revision: Revision) => Promise<void>
   /** Resolves the address and port through which this host reaches a published TCP port. */
   readonly resolvePublishedPort?: PortResolver | undefined
+  readonly vipPorts: VipPorts
   /** The memory that the agent may use. It determines the capacity of the port proxy. */
   readonly memoryBytes: number
   /** Overrides of the default intervals in milliseconds, for tests. */
@@ -110,6 +112,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   const passMs = timers?.reconcile
   const docker = new DockerMirror(scope, { client, store, host, driver, isManaged, passMs })
   const { names } = docker
+  dependencies.vipPorts.docker = docker
   const { ports, proxiedClients } = startPorts(scope, dependencies, names)
   const state = createState(scope, dependencies, names, ports)
   const engine = new KnownEngine(scope, join(settings.stateDir, 'docker-engine'))
@@ -205,7 +208,7 @@ function startPorts(scope: Scope, dependencies: DriverDependencies, names: Names
 
 function createState(
   scope: Scope,
-  { store, hostId: host, links, settled, timers, settings }: DriverDependencies,
+  { store, hostId: host, links, settled, timers, settings, vipPorts }: DriverDependencies,
   names: Names,
   ports: HostPorts,
 ): DriverState {
@@ -220,6 +223,7 @@ function createState(
     pending: new PendingDeletions(),
     locks: new KeyedMutex(),
     ports,
+    vipPorts,
     exposedPorts: new Map(),
     report: (what) => scope.health.recordRepair(replaceIds(what, names)),
     warn: (what) => scope.warn(replaceIds(what, names)),

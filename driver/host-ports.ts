@@ -85,6 +85,11 @@ export class HostPorts {
     for (const key of this.#held.keys()) if (!needed.has(key)) this.#release(key)
   }
 
+  /** Releases the ports of one mapping. */
+  release(mapping: PortMapping): void {
+    for (const socketAddress of socketAddressesOf(mapping)) this.#release(keyOf(socketAddress))
+  }
+
   close(): void {
     for (const key of this.#held.keys()) this.#release(key)
   }

@@ -19,7 +19,7 @@ import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { ProxyTarget } from '../topology/port-proxy.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { asGatewayError, GatewayError, stopped } from './error.ts'
-import type { DesiredState } from './host/desired.ts'
+import type { DesiredState, VipReservations } from './host/desired.ts'
 import { type KernelSettings, kernelSettings, type Run, runCommand } from './host/exec.ts'
 import { kernelRuleset, type MonitorRuleset } from './host/firewall-monitor.ts'
 import { admitInFirewalld, closeFirewalld } from './host/firewalld.ts'
@@ -51,6 +51,8 @@ export interface GatewayDependencies {
    * target.
    */
   readonly connections?: Connections | undefined
+  /** Without it, every published port of a VIP is forwarded. */
+  readonly vipPorts?: VipReservations | undefined
   /** The guard that holds back unusually large removals. */
   readonly deletionGuard: DeletionGuard
   /** Returns whether the forwarding worker is running. By default, it is. */

@@ -11,7 +11,7 @@ import type { Problem } from '../problems/index.ts'
 import { subnetOf } from '../topology/cidr.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { ChangeBatch, Revision, Store } from '../topology/store/store.ts'
-import type { DesiredState } from './host/desired.ts'
+import type { DesiredState, VipReservations } from './host/desired.ts'
 import { DesiredHost } from './host/desired-host.ts'
 import type { KernelSettings, Run } from './host/exec.ts'
 import { Firewalls } from './host/firewall.ts'
@@ -57,6 +57,7 @@ export interface GatewayReconcilerDependencies {
   readonly links: MonitoredLinks
   readonly hostId: string
   readonly connections?: Connections | undefined
+  readonly vipPorts?: VipReservations | undefined
   readonly deletionGuard: DeletionGuard
   readonly isForwarding: () => boolean
   readonly run: Run
@@ -99,7 +100,7 @@ export class GatewayReconciler {
   constructor(dependencies: GatewayReconcilerDependencies) {
     const { store, links, hostId, run, settings } = dependencies
     this.#dependencies = dependencies
-    this.#desired = new DesiredHost(store, hostId)
+    this.#desired = new DesiredHost(store, hostId, dependencies.vipPorts)
     this.#collector = new UplinkCollector(hostId, dependencies.deletionGuard)
     this.#network = new HostNetworkCache(links)
     this.#interfaces = new Interfaces(links, settings)
@@ -258,6 +259,7 @@ export class GatewayReconciler {
     try {
       if (isAll) this.#network.invalidate()
       const { routers, revision, isPlanned } = await this.#plan(some, isAll)
+      for (const router of (await this.#dependencies.vipPorts?.update()) ?? []) routers.add(router)
       // At startup, a complete store shows that a previous agent had set up the host.
       this.#applyInterfaces(routers, isAll, isFirst && !isPlanned)
       if (isFirst) this.#remappedPorts.clear()

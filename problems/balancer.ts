@@ -39,6 +39,11 @@ export function flowStateText({ code, host }: FlowStateCause): string {
 export const balancerProblems = {
   'pool-no-healthy-member': (p: Pool) =>
     `load balancer ${p.balancer}: pool ${p.pool} has no healthy member and accepts no connections; ${causeOf(p)}`,
+  'vip-port-taken': (p: { readonly vip: string; readonly port: string; readonly owner?: string }) =>
+    `${p.vip}: port ${p.port} is not published on this host` +
+    (p.owner === undefined
+      ? ' yet, because a program that is starting may need it; wait up to two minutes'
+      : `, because ${p.owner} has it; free the port, or publish another one`),
   'pool-table-full': (p: { readonly vips: readonly string[] }) =>
     `the kernel's table of pools is full, so new connections to ${p.vips.join(', ')} can fail; remove unused pools`,
   'persistence-limit': () =>

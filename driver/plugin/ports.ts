@@ -13,7 +13,12 @@ import { errorMessage } from '../../values/error.ts'
 import type { DriverState } from '../context.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { DriverError } from '../error.ts'
-import { publish, publishingSiblings, requireEndpoint } from '../model/endpoint/endpoint.ts'
+import {
+  portTaken,
+  publish,
+  publishingSiblings,
+  requireEndpoint,
+} from '../model/endpoint/endpoint.ts'
 import { clearPorts } from '../model/endpoint/reclaim.ts'
 import { isNeutronBridge } from '../model/network/neutron-network.ts'
 import { bindingOf } from '../model/options/docker-option.ts'
@@ -68,8 +73,11 @@ export async function publishPorts(
       await clearPorts(context, wanted)
       const placed = placeRequests(store, endpoint, wanted, hasOtherGateway6)
       for (const request of placed.unserved) handleUnserved(context, endpoint, request)
-      const reserve = async (mapping: PortMapping) =>
-        isBoundByRuntime ? undefined : ports.reserve(mapping)
+      const reserve = async (mapping: PortMapping) => {
+        const vip = context.vipPorts.holderOf(mapping)
+        if (vip !== undefined) return `${portTaken(mapping).message} to ${vip}`
+        return isBoundByRuntime ? undefined : ports.reserve(mapping)
+      }
       const defers = placed.requests.map((request) =>
         mustDeferIpv6(context.links, endpoint, request),
       )

@@ -15,6 +15,7 @@ import {
   type DesiredUplink,
   desiredRouter,
   tunnelsOf,
+  type VipReservations,
 } from './desired.ts'
 
 /** The uplink of a router before and after an update. */
@@ -32,13 +33,15 @@ export interface RouterUpdate {
 export class DesiredHost {
   readonly #store: Reader
   readonly #host: string
+  readonly #vipPorts: VipReservations | undefined
   readonly #byRouter = new Map<string, DesiredRouter>()
   readonly #routerByInterface = new Map<string, string>()
   #tunnels: readonly DesiredTunnel[] = []
   #hasZoneChanged = true
   #state: DesiredState | undefined
 
-  constructor(store: Reader, host: string) {
+  constructor(store: Reader, host: string, vipPorts: VipReservations | undefined) {
+    this.#vipPorts = vipPorts
     this.#store = store
     this.#host = host
   }
@@ -96,7 +99,7 @@ export class DesiredHost {
     const stored = uplinkOn(this.#store, this.#host, router)
     if (contains(retained, before?.interface ?? stored?.interface))
       return { router, before, uplink: before, udpPorts: [], tcpPorts: [] }
-    const found = stored && desiredRouter(this.#store, stored, before)
+    const found = stored && desiredRouter(this.#store, stored, before, this.#vipPorts)
     const uplink = found?.uplink
     const { added, removed } = changedMappings(known?.portMappings ?? [], found?.portMappings ?? [])
     const changed = [...added, ...removed]

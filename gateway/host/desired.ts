@@ -1,4 +1,4 @@
-/** The desired state of this host's uplinks and port mappings, computed from the store alone. */
+/** The desired state of this host's uplinks and port mappings, computed from the store. */
 
 import { isDeepStrictEqual } from 'node:util'
 import { addressOf, hostCidr, isIpv6, isWithin, subnetOf } from '../../topology/cidr.ts'
@@ -113,8 +113,21 @@ export function desiredState(store: Reader, host: string): DesiredState {
   return composeState(tunnelsOf(store, host), routers)
 }
 
+/** The host's reservations for the ports of VIPs. */
+export interface VipReservations {
+  /** Takes the ports that are free. Returns the routers whose ports have become active or inactive. */
+  update(): Promise<readonly string[]>
+  /** Returns whether a mapping belongs to a VIP that does not have its port. */
+  isInactive(id: string, protocol: string, hostPort: number): boolean
+}
+
 /** Returns the part of the desired state that belongs to a stored uplink. It reuses `known` if that is current. */
-export function desiredRouter(store: Reader, stored: Uplink, known?: DesiredUplink): DesiredRouter {
+export function desiredRouter(
+  store: Reader,
+  stored: Uplink,
+  known?: DesiredUplink,
+  vipPorts?: VipReservations,
+): DesiredRouter {
   const found = describeUplink(store, stored, currentModes(stored) ?? noRoutedAddresses)
   const uplink = known !== undefined && isDeepStrictEqual(found, known) ? known : found
   const portMappings: DesiredPortMapping[] = []
@@ -122,6 +135,7 @@ export function desiredRouter(store: Reader, stored: Uplink, known?: DesiredUpli
   const judging = new Map<string, boolean>()
   for (const current of portMappingsOf(store, stored)) {
     const { endpoint } = current
+    if (vipPorts?.isInactive(endpoint, current.protocol, current.hostPort)) continue
     const judges = judging.get(endpoint) ?? isJudgingServer(store, stored.router, endpoint)
     judging.set(endpoint, judges)
     let mappings = cache.get(current)

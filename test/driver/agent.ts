@@ -23,6 +23,7 @@ import { HostPorts } from '../../driver/host-ports.ts'
 import { PendingDeletions } from '../../driver/pending-deletion.ts'
 import type { CallContext } from '../../driver/plugin/call.ts'
 import { openPluginSockets, type PluginSocketDependencies } from '../../driver/sockets.ts'
+import { VipPorts } from '../../driver/vip-ports.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import { Scope } from '../../runtime/scope.ts'
@@ -137,6 +138,7 @@ export async function startAgent(t: ExecutionContext, given: AgentSettings = {})
     ...shared,
     client: docker.client,
     access,
+    vipPorts: new VipPorts(scope, { ...shared, stateDir: dir }),
     liveness: new FakeLiveness(),
   })
   await driver.docker.listContainers()
@@ -185,6 +187,7 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     pending: new PendingDeletions(),
     locks: new KeyedMutex(),
     ports: new HostPorts(1_024, (client) => client.destroy()),
+    vipPorts: { holderOf: () => undefined, ownerOf: async () => undefined },
     exposedPorts: new Map(),
     isDockerStarting: () => false,
     hasRemovedSandbox: () => false,

@@ -46,6 +46,7 @@ export const jobs: readonly Job[] = [
   { files: filesOf('proxy-clients'), shards: ['soaks'] },
   { files: filesOf('fault-table'), shards: ['faults', 'optional'] },
   { files: filesOf('fault-table-hosts'), shards: ['faults'] },
+  { ...bundle('vip-ports'), shards: ['faults'] },
   { files: filesOf('write-back'), shards: ['faults'] },
   { files: filesOf('replace-host'), shards: ['faults'] },
   { files: filesOf('label-at-boot'), shards: ['faults'] },
