@@ -2,6 +2,7 @@
  * The descriptions that `midonet ps`, `midonet inspect` and the console show. The commands print them with
  * `--json`, so fields may be added but not changed.
  */
+import type { memberConditionTexts } from '../topology/member-text.ts'
 import type { Endpoint, PortMapping } from '../topology/model.ts'
 import type { Direction } from '../topology/policy/entry.ts'
 
@@ -111,6 +112,10 @@ export interface PoolSummary {
   readonly isUp: boolean
   /** Whether Swarm manages the pool and would revert any change. */
   readonly isOfSwarm: boolean
+  /** Whether it belongs to a Swarm service or to the VIP label. */
+  readonly isGenerated: boolean
+  /** The names that resolve to its VIP. */
+  readonly names: readonly string[]
   /** The health monitor in words. */
   readonly monitor: string | undefined
   readonly vips: readonly {
@@ -134,6 +139,11 @@ export interface PoolSummary {
     readonly container: ContainerRef | undefined
     readonly weight: number
     readonly state: 'active' | 'inactive' | 'down'
+    readonly condition: keyof typeof memberConditionTexts
+    /** The container or service that it follows. */
+    readonly follows?: string
+    /** The id of the member of whose service it is a further replica. */
+    readonly copyOf?: string
   }[]
 }
 

@@ -44,6 +44,9 @@ const idPattern =
 /** The ids of Swarm's networks and service objects. A task's name ends with such an id, so none is abbreviated. */
 const swarmIdPattern = /\b(swarm:[0-9a-z]{25}:)?[0-9a-z]{25}(:tcp|:udp)?\b/g
 
+/** The ids of the objects of the VIP label. */
+const labelIdPattern = /\blabel:(?:[0-9a-f]{64}|[0-9a-f]{32})(:tcp|:udp)?\b/g
+
 /** Returns the name of an object, or its abbreviated id if it has no known name. It is not escaped. */
 export function displayName(id: string, names: Names): string {
   return names.get(id) ?? id.slice(0, shortIdLength)
@@ -52,6 +55,7 @@ export function displayName(id: string, names: Names): string {
 /** Replaces each id in a text with its escaped name, and abbreviates the ids that have none. */
 export function replaceIds(text: string, names: Names): string {
   return text
+    .replace(labelIdPattern, (id) => escapedName(id, names) ?? id)
     .replace(idPattern, (id) => escapedName(id, names) ?? id.slice(0, shortIdLength))
     .replace(swarmIdPattern, (id) => escapedName(id, names) ?? id)
 }

@@ -7,9 +7,12 @@ interface Pool {
   readonly members: number
   /** The number of members that fail their health check. */
   readonly failing: number
+  /** The members with their conditions, if their containers or hosts are the cause. */
+  readonly idle?: string
 }
 
-function causeOf({ members, failing }: Pool): string {
+function causeOf({ members, failing, idle }: Pool): string {
+  if (idle !== undefined) return `start or repair ${idle}`
   if (members === 0) return "add a member of the VIP's address family"
   if (failing === 0) return 'all members are down or have weight 0, so enable one'
   return `the health check fails for ${failing} of ${members} members, so check that they run and listen on their port`

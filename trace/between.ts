@@ -10,6 +10,7 @@ import {
   listDirectionOf,
   quoteList,
 } from '../policy/decision.ts'
+import { nameOfMember } from '../topology/member-view.ts'
 import { policyInForce } from '../topology/policy/in-force.ts'
 import type { Reader } from '../topology/store/store.ts'
 import { withSecondList } from './both-lists.ts'
@@ -24,7 +25,7 @@ import {
   withUnopened,
 } from './dns-name.ts'
 import { follow } from './follow.ts'
-import { bypassNotes, choiceNotes, nameNotes } from './notes.ts'
+import { bypassNotes, choiceNotes, memberNotes, nameNotes } from './notes.ts'
 import {
   type AtHost,
   type AtPort,
@@ -87,7 +88,11 @@ export async function traceBetween(
     ...bypassNotes(reader, request, names),
     ...nameNotes(reader, request, names),
   ].filter(() => path.failure === undefined)
-  const notes = [...choiceNotes(reader, request, names), ...remarks]
+  const notes = [
+    ...choiceNotes(reader, request, names),
+    ...memberNotes(dependencies, path, names),
+    ...remarks,
+  ]
   const text = [
     verdict,
     ...notes,
@@ -224,10 +229,18 @@ function mayCoincide({ failure, legs }: Path): boolean {
   )
 }
 
-/** Adds the names of hosts and uplinks. */
+/** Adds the names of hosts, uplinks and pool members. */
 export function withInfrastructure(reader: Reader, names: Names): Names {
+  const memberName = (id: string) => {
+    const member = reader.get('poolMember', id)
+    return member && nameOfMember(reader, member, names)
+  }
   return lookUpNames(
-    (id) => names.get(id) ?? (reader.get('uplink', id) && 'uplink') ?? reader.get('host', id)?.name,
+    (id) =>
+      names.get(id) ??
+      (reader.get('uplink', id) && 'uplink') ??
+      reader.get('host', id)?.name ??
+      memberName(id),
     () => [
       ...[...reader.list('host'), ...reader.list('uplink')].map(({ id }) => id),
       ...names.keys(),

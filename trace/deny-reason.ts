@@ -75,6 +75,7 @@ export type DenyReason =
       readonly dst: string
     }
   | { readonly code: 'no-healthy-member'; readonly pool: Ref }
+  | { readonly code: 'member-absent'; readonly address: string }
   /** The proxy for IPv6 clients serves no container that a security group or a chain filters. */
   | { readonly code: 'not-proxied' }
   | { readonly code: 'container-starting' | 'security-group-source' | 'security-group-missing' }
@@ -264,6 +265,8 @@ export function denyReasonText(cause: DenyReason, names?: Names): string {
       return `router ${nameOf(cause.router)} has a ${reasonText(cause.reason)} to ${cause.dst}`
     case 'no-healthy-member':
       return `no healthy member in pool ${nameOf(cause.pool)}`
+    case 'member-absent':
+      return `no container has the member's address ${cause.address}; start one with it, or remove the member`
     case 'container-starting':
       return 'the container is closed until its labels are applied'
     case 'security-group-source':

@@ -18,7 +18,8 @@ import {
 } from '../gateway/host/trace.ts'
 import { hostCidr, isIpv6, isWithin } from '../topology/cidr.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
-import type { Endpoint, ObjectOf } from '../topology/model.ts'
+import { isAbsent } from '../topology/member-view.ts'
+import type { Endpoint, ObjectOf, PoolMember } from '../topology/model.ts'
 import { siblingsOf } from '../topology/referrers.ts'
 import { isOfDnsProxy } from '../topology/service-port.ts'
 import type { Reader } from '../topology/store/store.ts'
@@ -96,7 +97,7 @@ export async function continueTrip(
   if (cause !== undefined) return [denied(path, withIngressEntry(cause, arrived))]
   if (there.outcome === 'consumed') return [path]
   if (receiver === undefined || received === undefined)
-    return [withUnchecked(path, { code: 'unresolved', address: at.packet.dst })]
+    return [endUnresolved(reader, path, trip, at.packet.dst)]
   if (trip.path?.isSilent === true)
     return [{ ...path, failure: { code: 'tunnel-down', host: trip.path.host } }]
   const packet = { ...received, protocol: at.packet.protocol }
@@ -121,6 +122,23 @@ export async function continueTrip(
   return paths.map((path) =>
     path.failure === undefined ? checkReply(dependencies, path, at, trip) : path,
   )
+}
+
+/** Returns the pool member that a leg has selected. */
+export function memberOf(reader: Reader, { there }: RoundTrip): PoolMember | undefined {
+  const [member] = there.typedSteps.flatMap((step) =>
+    step.code === 'balance-new' || step.code === 'balance-existing' ? step.member : [],
+  )
+  return reader.get('poolMember', member)
+}
+
+/** Ends a path whose next hop has no MAC address. Behind a VIP, that is the member's. */
+function endUnresolved(reader: Reader, path: Path, trip: RoundTrip, dst: string): Path {
+  const member = memberOf(reader, trip)
+  const address = member?.address ?? dst
+  return member !== undefined && isAbsent(reader, member)
+    ? denied(path, { code: 'member-absent', address })
+    : withUnchecked(path, { code: 'unresolved', address })
 }
 
 /** Only this host's own tunnels are probed. */

@@ -9,6 +9,7 @@ import type { Path, PathFailure } from './path.ts'
 
 /** The checks of other hosts. */
 export interface HostChecks {
+  readonly isDead: (host: string) => boolean
   /** Returns whether the name of the container at a port leads to another container first. */
   isPassedOver(port: string): boolean
   /** Probes the hosts of some paths, and adds a failure to those that end or start at an unreachable one. */
@@ -22,6 +23,7 @@ export function hostChecksOf(lifetime: Lifetime, core: HostsCore): HostChecks {
   const { store, liveness } = core
   const byBridge = new Map<string, NameOwners>()
   return {
+    isDead: liveness.isDead,
     isPassedOver(port) {
       const endpoint = store.get('endpoint', port)
       const bridge = endpoint && store.get('network', endpoint.network)?.bridge

@@ -4,9 +4,14 @@ import { displayName, type Names } from '../names/names.ts'
 import { policyOptionNames } from '../names/option-names.ts'
 import { escapeControls } from '../text/escape.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
+import { findIdleMembers, idleMembersText } from '../topology/member-view.ts'
 import type { Endpoint } from '../topology/model.ts'
 import { findBypassed } from '../topology/policy/in-force.ts'
+import { referrers } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
+import type { TraceDependencies } from './dependencies.ts'
+import { memberOf } from './follow.ts'
+import type { Path } from './path.ts'
 import type { PathRequest } from './request.ts'
 
 /** Returns a sentence for each end whose name belongs to containers on several hosts. */
@@ -39,6 +44,23 @@ export function choiceNotes(
           : `For the one on ${hostOf(others[0])}, specify ${example}.`),
     )
   })
+}
+
+/** Returns a sentence that names the members which the pool on a path does not use. */
+export function memberNotes(
+  { reader, hosts }: TraceDependencies,
+  { legs, failure }: Path,
+  names: Names,
+): readonly string[] {
+  const cause = failure?.code === 'request-denied' ? failure.cause : undefined
+  const [used] = legs.flatMap((leg) => (leg.kind === 'port' && memberOf(reader, leg.trip)) || [])
+  const pool = cause?.code === 'no-healthy-member' ? cause.pool.id : used?.pool
+  const members = pool === undefined ? [] : referrers(reader, 'poolMember', 'balancerPool', pool)
+  const idle = findIdleMembers(reader, members, names, hosts?.isDead ?? (() => false)).filter(
+    ({ condition }) => condition !== 'absent',
+  )
+  if (idle.length === 0) return []
+  return [escapeControls(`These members get no new connections: ${idleMembersText(idle)}.`)]
 }
 
 /** Returns a sentence if the request leaves through a network on which the sender's egress list does not apply. */

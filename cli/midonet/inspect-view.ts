@@ -24,6 +24,8 @@ import type {
 import { duration } from '../../text/duration.ts'
 import { joinLines } from '../../text/escape.ts'
 import { table } from '../../text/table.ts'
+import { isOfService } from '../../topology/generated.ts'
+import { memberConditionTexts } from '../../topology/member-text.ts'
 
 type Lines = readonly string[]
 
@@ -204,15 +206,15 @@ function groupSections({ name, members, inbound, outbound }: GroupSummary): read
 function balancerSections({ id, name, router, isUp, pools }: BalancerSummary): readonly Lines[] {
   const down = (isUp: boolean) => (isUp ? '' : ' (down)')
   const where = router === undefined ? 'without a router' : `on router ${router.name}`
-  const isService = router === undefined && pools.some(({ isOfSwarm }) => isOfSwarm)
+  const isService = router === undefined && pools.some(({ isGenerated }) => isGenerated)
   const title = isService
     ? `Service ${name} on ${pools.length} networks`
-    : `Load balancer ${name ?? id} ${where}`
+    : ['Load balancer', name ?? (isOfService(id) ? [] : id), where].flat().join(' ')
   return [
     [`${title}${down(isUp)}`],
-    ...pools.map(({ name, isUp, isOfSwarm, monitor, vips, members }) =>
+    ...pools.map(({ name, isUp, isOfSwarm, isGenerated, monitor, vips, members }) =>
       section(
-        `Pool ${name}${isOfSwarm ? ' (Swarm service)' : ''}${down(isUp)}`,
+        `Pool ${name}${isOfSwarm ? ' (Swarm service)' : isGenerated ? ' (VIP label)' : ''}${down(isUp)}`,
         fields({
           VIPs: listed(vips.map((vip) => `${vip.text}${down(vip.isUp)}`)),
           'Published ports': listed(
@@ -225,11 +227,13 @@ function balancerSections({ id, name, router, isUp, pools }: BalancerSummary): r
             members.length === 0
               ? 'none'
               : columns(
-                  members.map(({ text, container, weight, state }) => [
+                  members.map(({ text, container, weight, state, condition, follows = '-' }) => [
                     text,
-                    container === undefined ? '-' : containerText(container),
+                    container === undefined ? follows : containerText(container),
                     `weight ${weight}`,
-                    state,
+                    ['active', 'drained', 'failing'].includes(condition)
+                      ? state
+                      : memberConditionTexts[condition],
                   ]),
                 ),
         }),

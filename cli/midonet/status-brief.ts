@@ -7,6 +7,7 @@ import {
   type EndpointStatus,
   formatEncryption,
   formatFlowStateVips,
+  formatIdleMembers,
   formatMemory,
   formatSessions,
   formatVips,
@@ -74,6 +75,7 @@ export function formatBrief(
   const shown = cutLines(networkTable, limits.networks + 1, 'networks')
   const gateways = [
     ...cutLines(formatVips(status.vips), limits.vips + 2, 'VIPs'),
+    ...cutLines(formatIdleMembers(status.vips), limits.vips, 'pools'),
     ...cutLines(formatFlowStateVips(status.vips), limits.vips, 'load balancers'),
     ...formatSessions(status.sessions),
     ...cutLines(formatVteps(status.vteps), limits.switches + 2, 'switches'),

@@ -80,9 +80,9 @@ export function linksOf(
     const former = peer.type === 'other' ? formerUnit(peer, recorded, query) : undefined
     if (former !== undefined) return running.get(former.id) ?? former
     if (peer.type === 'container') return services.get(keyOf(peer)) ?? otherUnit(peer, role)
-    // The VIP of a Swarm service is the service.
+    // The VIP of a service is the service.
     const tasks =
-      peer.type === 'balancer' && pools.get(peer.pool)?.isOfSwarm ? membersOf(peer.pool) : []
+      peer.type === 'balancer' && pools.get(peer.pool)?.isGenerated ? membersOf(peer.pool) : []
     return (new Set(tasks.map(({ id }) => id)).size === 1 && tasks[0]) || otherUnit(peer, role)
   }
   return connections.flatMap((flow): Link[] => {

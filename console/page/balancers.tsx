@@ -1,6 +1,7 @@
 /** The page that edits load balancers, their pools, their members and their published ports. */
 import type { TopologyView } from '../../api/console-view.ts'
 import type { BalancerSummary, PoolSummary } from '../../api/inspect-view.ts'
+import { memberConditionTexts } from '../../topology/member-text.ts'
 import type { PageProps } from '../agent.ts'
 import { ContainerLink } from '../links.tsx'
 import {
@@ -35,14 +36,15 @@ export function Balancers({ view: { topology } }: PageProps) {
     const name = fields('Name')
     const router = free.find((router) => router.name === fields('Router'))?.id
     const balancer = create('loadBalancer', { id, name, router })
-    propose(`Create load balancer ${name}`, balancer, ...poolCreation(id, fields))
+    propose(`Create load balancer ${name}`, balancer, ...poolCreation(id, fields, topology, router))
   }
   return (
     <>
       <h1>Load balancers</h1>
       <p>
         Docker manages the ports of <code>docker run -p</code>. To publish a port of a running
-        container, add the container as a member here.
+        container, add the container as a member here. A Compose service needs only the label{' '}
+        <code>org.midonet.vip</code>.
       </p>
       {balancers.length === 0 && (
         <p class="empty">
@@ -84,8 +86,16 @@ function VipFields() {
   )
 }
 
-function poolCreation(loadBalancer: string, fields: Fields): readonly object[] {
+function poolCreation(
+  loadBalancer: string,
+  fields: Fields,
+  topology: TopologyView,
+  router: string | undefined,
+): readonly object[] {
   const name = fields('Name')
+  const owner = placesBehind(router, topology).find(({ address }) => address === fields('Address'))
+  if (owner !== undefined)
+    throw new InputError(`Container ${owner.name} has ${owner.address}. Enter a free address.`)
   const pool = crypto.randomUUID()
   return [
     create('balancerPool', { id: pool, name, loadBalancer }),
@@ -102,20 +112,25 @@ function poolCreation(loadBalancer: string, fields: Fields): readonly object[] {
 }
 
 function Balancer(props: BalancerProps) {
-  const { balancer, propose } = props
-  const { id, router, isUp, pools, name = `Unnamed` } = balancer
+  const { balancer, topology, propose } = props
+  const { id, router, isUp, pools } = balancer
+  const hasGenerated = pools.some(({ isGenerated }) => isGenerated)
+  const name = balancer.name ?? (hasGenerated ? 'Services' : 'Unnamed')
   const [shown, more] = usePages(pools, 'pool', poolsShown)
   const remove = () => propose(`Delete load balancer ${name}`, removal('loadBalancer', id))
   const add = (fields: Fields) =>
-    propose(`Create pool ${fields('Name')}`, ...poolCreation(id, fields))
+    propose(`Create pool ${fields('Name')}`, ...poolCreation(id, fields, topology, router?.id))
   return (
-    <section class="card" aria-label={`Load balancer ${balancer.name ?? id}`}>
+    <section
+      class="card"
+      aria-label={`Load balancer ${balancer.name ?? (hasGenerated ? router?.name : id)}`}
+    >
       <div class="title">
         <h2>
           {name} <Badge tone="plain">{router ? `router ${router.name}` : 'no router'}</Badge>{' '}
           {!isUp && <Badge tone="bad">down</Badge>}
         </h2>
-        {!pools.some(({ isOfSwarm }) => isOfSwarm) && (
+        {!hasGenerated && (
           <button type="button" onClick={remove}>
             Delete
           </button>
@@ -138,29 +153,35 @@ function Balancer(props: BalancerProps) {
 
 function Pool(props: BalancerProps & { pool: PoolSummary }) {
   const { pool, propose } = props
-  const { id, name, isUp, isOfSwarm, monitor, vips } = pool
+  const { id, name, isUp, isOfSwarm, isGenerated, monitor, vips } = pool
   return (
-    <fieldset class="pool" aria-label={`Pool ${name}`} disabled={isOfSwarm}>
+    <fieldset class="pool" aria-label={`Pool ${name}`}>
       <div class="title">
         <h3>
           Pool {name} {!isUp && <Badge tone="bad">down</Badge>}
-          {isOfSwarm && <Badge tone="plain">managed by Swarm</Badge>}
+          {isGenerated && <Badge tone="plain">managed by {isOfSwarm ? 'Swarm' : 'a label'}</Badge>}
         </h3>
-        <button
-          type="button"
-          onClick={() => propose(`Delete pool ${name}`, removal('balancerPool', id))}
-        >
-          Delete pool
-        </button>
+        {!isGenerated && (
+          <button
+            type="button"
+            onClick={() => propose(`Delete pool ${name}`, removal('balancerPool', id))}
+          >
+            Delete pool
+          </button>
+        )}
       </div>
-      <p class="hint">{monitor ? `Health monitor ${monitor}` : 'No health monitor'}</p>
+      {!isGenerated && (
+        <p class="hint">{monitor ? `Health monitor ${monitor}` : 'No health monitor'}</p>
+      )}
       <div class="columns">
         <Members {...props} />
         <div>
           {vips.length === 0 && <p class="hint">The pool has no VIP, so it receives no traffic.</p>}
-          {vips.map((vip) => (
-            <Vip key={vip.id} vip={vip} propose={propose} />
-          ))}
+          {isGenerated ? (
+            <ServiceVip pool={pool} />
+          ) : (
+            vips.map((vip) => <Vip key={vip.id} vip={vip} propose={propose} />)
+          )}
         </div>
       </div>
     </fieldset>
@@ -168,12 +189,15 @@ function Pool(props: BalancerProps & { pool: PoolSummary }) {
 }
 
 function Members({ pool, balancer, topology, propose }: BalancerProps & { pool: PoolSummary }) {
-  const [shown, more] = usePages(pool.members, 'member')
+  const ordered = pool.members
+    .filter(({ copyOf }) => copyOf === undefined)
+    .flatMap((member) => [member, ...pool.members.filter(({ copyOf }) => copyOf === member.id)])
+  const [shown, more] = usePages(ordered, 'member')
   const title = `Add a member to ${pool.name}`
   const add = (fields: Fields) => {
-    const address = memberAddress(fields('Member'), balancer, topology)
+    const place = memberFields(fields('Member'), balancer, topology)
     const port = Number(fields('Port'))
-    propose(title, create('poolMember', { pool: pool.id, address, port, weight: 1 }))
+    propose(title, create('poolMember', { pool: pool.id, ...place, port, weight: 1 }))
   }
   return (
     <div>
@@ -181,48 +205,105 @@ function Members({ pool, balancer, topology, propose }: BalancerProps & { pool: 
       {shown.length === 0 && (
         <p class="hint">The pool has no members, so connections are rejected.</p>
       )}
-      {shown.map(({ id, text, container, weight, state }) => (
-        <div class="row" key={id}>
-          <span>
-            {container ? <ContainerLink container={container} /> : 'No container'}{' '}
-            <Badge tone={state === 'active' ? 'good' : 'bad'}>{state}</Badge>
-            <small>{`${text}, weight ${weight}`}</small>
-          </span>
-          <button
-            type="button"
-            aria-label={`Remove ${text}`}
-            onClick={() => propose(`Remove ${text}`, removal('poolMember', id))}
-          >
-            Remove
-          </button>
-        </div>
+      {shown.map((member) => (
+        <Member key={member.id} member={member} propose={pool.isGenerated ? undefined : propose} />
       ))}
       {more}
-      <Form name={title} button="Add member" submit={add}>
-        <Field name="Member" hint="Container or address" />
-        <PortField name="Port" />
-      </Form>
+      {!pool.isGenerated && (
+        <Form name={title} button="Add member" submit={add}>
+          <Field name="Member" hint="Container, service or address" />
+          <PortField name="Port" />
+        </Form>
+      )}
     </div>
   )
 }
 
-/** Returns an IPv4 address as it is, and else the address of the named container behind the balancer's router. */
-function memberAddress(
-  text: string,
-  { router }: BalancerSummary,
-  { containers, networks }: TopologyView,
-): string {
-  if (/^[\d.]+$/.test(text)) return text
-  const attached = networks.filter(({ routers }) => routers.some(({ id }) => id === router?.id))
-  const [address, other] = containers
-    .flatMap(({ name, endpoints }) => (name === text ? endpoints : []))
-    .flatMap(({ bridge, addresses }) => (attached.some(({ id }) => id === bridge) ? addresses : []))
-    .filter((address) => !address.includes(':'))
-  if (address !== undefined && other === undefined) return address
-  throw new InputError(
-    other === undefined
-      ? `No container behind this router is named “${text}”. Enter a container or an IPv4 address.`
-      : `${text} has several addresses. Enter one of them, such as ${address}.`,
+/** Without `propose`, the member is read-only. So is a further replica, which follows the member above it. */
+function Member({
+  member: { id, text, container, weight, condition, follows, copyOf },
+  propose,
+}: {
+  member: PoolSummary['members'][number]
+  propose: Propose | undefined
+}) {
+  const isTransient = ['starting', 'stopping', 'drained'].includes(condition)
+  const removed = `Remove ${follows ?? text}`
+  const details = [
+    ...(container ? [`on ${container.host}`] : []),
+    ...(condition === 'stopped' ? [] : [text]),
+    `weight ${weight}`,
+    ...(follows ? [`follows ${follows}`] : []),
+  ]
+  return (
+    <div class={copyOf ? 'row replica' : 'row'}>
+      <span>
+        {container ? <ContainerLink container={container} /> : (follows ?? text)}{' '}
+        <Badge tone={condition === 'active' ? 'good' : isTransient ? 'plain' : 'bad'}>
+          {memberConditionTexts[condition]}
+        </Badge>
+        <small>{details.join(', ')}</small>
+      </span>
+      {propose && !copyOf && (
+        <button
+          type="button"
+          aria-label={removed}
+          onClick={() => propose(removed, removal('poolMember', id))}
+        >
+          Remove
+        </button>
+      )}
+    </div>
+  )
+}
+
+/** Lists the IPv4 addresses of the containers on a router's networks. */
+function placesBehind(router: string | undefined, { containers, networks }: TopologyView) {
+  const attached = networks.filter(({ routers }) => routers.some(({ id }) => id === router))
+  return containers.flatMap(({ endpoints, ...container }) =>
+    endpoints
+      .filter(({ bridge }) => attached.some(({ id }) => id === bridge))
+      .flatMap(({ id, addresses }) => addresses.map((address) => ({ endpoint: id, address })))
+      .flatMap((place) => (place.address.includes(':') ? [] : { ...container, ...place })),
+  )
+}
+
+/** Returns the fields of a member that is an IPv4 address, or that follows a container or a service. */
+function memberFields(text: string, { router }: BalancerSummary, topology: TopologyView): object {
+  if (/^[\d.]+$/.test(text)) return { address: text }
+  const places = placesBehind(router?.id, topology)
+  const exact = places.filter(({ name }) => name === text)
+  const ofService = places.filter(
+    ({ project, service }) => service === text || `${project}/${service}` === text,
+  )
+  const [first] = [...exact, ...ofService]
+  if (first === undefined)
+    throw new InputError(
+      `No container behind this router is named “${text}”. Enter a container, a service or an IPv4 address.`,
+    )
+  const { address, endpoint, isInterface, service, project } = first
+  // A bound interface has no container to follow.
+  if (isInterface) return { address }
+  if (exact.length > 0) return { container: text, address, endpoint }
+  if (ofService.some((other) => other.project !== project))
+    throw new InputError(`Several projects have ${text}. Enter one, such as ${project}/${text}.`)
+  return { container: service, project, address, endpoint }
+}
+
+/** The VIPs of a service have one address for both protocols and all ports. */
+function ServiceVip({ pool: { names, vips } }: { pool: PoolSummary }) {
+  return (
+    <>
+      <h4>VIP {vips[0]?.address}</h4>
+      <p class="hint">All TCP and UDP ports, by the name {names.toReversed().join(' or ')}</p>
+      {vips.flatMap(({ protocol, published }) =>
+        published.map(({ hostPort, port }) => (
+          <div class="row" key={`${hostPort}/${protocol}`}>
+            {`Port ${port}/${protocol} is published on host port ${hostPort}`}
+          </div>
+        )),
+      )}
+    </>
   )
 }
 

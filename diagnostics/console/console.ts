@@ -151,10 +151,10 @@ export class Console {
   }
 
   #current(byHost: ReadonlyMap<string, HostReport>): Required<Shown> {
-    const { store, hostId, names } = this.#dependencies
+    const { store, hostId, names, selector, liveness } = this.#dependencies
     const atMs = this.#scope.clock.now()
     if (this.#shown === undefined || atMs - this.#shown.atMs >= limits.cacheMs) {
-      const inventory = listInventory(store, names, hostId, this.#dependencies.selector)
+      const inventory = listInventory(store, names, hostId, selector, liveness.isDead)
       const topology = stamped({
         ...inventory,
         routers: store.list('router').map(({ id }) => routerRef(store, names, id)),

@@ -5,14 +5,8 @@
 
 import { withPort } from '../../topology/cidr.ts'
 import { groupBy } from '../../topology/group-by.ts'
-import {
-  type Endpoint,
-  type Kind,
-  kinds,
-  type ObjectOf,
-  type PoolMember,
-  type PortMapping,
-} from '../../topology/model.ts'
+import { type Kind, kinds, type ObjectOf, type PortMapping } from '../../topology/model.ts'
+import { endpointOfMember } from '../../topology/pool-member.ts'
 import { withoutScope } from '../../topology/published.ts'
 import type { Change, Entry, Reader } from '../../topology/store/store.ts'
 import { contains } from '../../values/lookup.ts'
@@ -161,19 +155,8 @@ function contextOf({ reader, nameOf }: Scene, { kind, id, value }: Entry): Recor
   if (kind === 'rule') return { id }
   if (kind === 'endpoint') return { network: value.network }
   if (kind !== 'poolMember') return {}
-  const container = findContainer(reader, value)
+  const container = endpointOfMember(reader, value)
   return { pool: nameOf('balancerPool', value.pool), ...(container && { container: container.id }) }
-}
-
-function findContainer(reader: Reader, { pool, address }: PoolMember): Endpoint | undefined {
-  const balancer = reader.get('loadBalancer', reader.get('balancerPool', pool)?.loadBalancer)
-  return reader
-    .list('endpoint')
-    .find(
-      (endpoint) =>
-        endpoint.address?.startsWith(`${address}/`) &&
-        reader.get('network', endpoint.network)?.router === balancer?.router,
-    )
 }
 
 /** Returns the events for the ports that a container has begun or ceased to publish. */

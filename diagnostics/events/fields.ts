@@ -20,6 +20,7 @@ const omitted: Partial<Record<Kind, readonly string[]>> = {
     ...['bridge', 'router', 'provider', 'mtu'].map((field) => `org.midonet.${field}`),
   ],
   binding: ['tunnelKey'],
+  poolMember: ['endpoint', 'unready'],
   policyList: ['defaultOf'],
   rule: ['chain'],
 }

@@ -4,9 +4,9 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
-import { holdChains, isOfSecurityGroup, ownerIdOf } from '../../topology/generated.ts'
+import { holdChains, isOfSecurityGroup, isOfService, ownerIdOf } from '../../topology/generated.ts'
 import { isolationChain } from '../../topology/icc.ts'
-import type { Kind } from '../../topology/model.ts'
+import type { Kind, PoolMember } from '../../topology/model.ts'
 import { isOfPolicy } from '../../topology/policy/ids.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
 import { isOfServicePort } from '../../topology/service-port.ts'
@@ -22,6 +22,15 @@ const internalKinds: ReadonlySet<Kind> = new Set([
 /** Returns whether changes to a kind can be events. */
 export function isReported(kind: Kind): boolean {
   return !internalKinds.has(kind) && (kind === 'hostAlive' || !isEphemeral(kind))
+}
+
+/** Returns whether a member has only followed its container. The result of a health check is an event. */
+function followsContainer(before: PoolMember | undefined, value: PoolMember | undefined): boolean {
+  const { container, copyOf } = value ?? before ?? {}
+  if (before === undefined || value === undefined) return copyOf !== undefined
+  if (copyOf !== undefined) return before.status === value.status
+  const followed = { address: 0, endpoint: 0, unready: 0, project: 0 }
+  return !!container && isDeepStrictEqual({ ...before, ...followed }, { ...value, ...followed })
 }
 
 /** Returns the changes of a committed batch that a user has made or would ask about. */
@@ -56,7 +65,8 @@ export function withoutGenerated(reader: Reader, all: readonly Change[]): readon
     // Deltas are deleted when they are merged into their group.
     if (kind === 'groupedAddress' && value === undefined) return true
     if (isOfPolicy(id) || (kind === 'groupedAddress' && isOfPolicy(value?.group ?? ''))) return true
-    if (isOfServicePort(id)) return true
+    if (isOfServicePort(id) || isOfService(id)) return true
+    if (kind === 'poolMember') return followsContainer(before, value)
     if (isOfSecurityGroup(id)) return endpoints.size > 0
     if (isolationChains.some((chain) => id.startsWith(chain))) return true
     const owner = ownerIdOf(id)

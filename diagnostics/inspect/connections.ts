@@ -165,7 +165,7 @@ function vipServerFinder({ containers, networks, balancers }: ClusterInventory) 
       reached.find(({ vip }) => vip.protocol === protocol && vip.port === port) ?? reached[0]
     if (found === undefined) return ownersOf(dst).length === 0 ? plain() : undefined
     const { balancer, pool } = found
-    const name = pool.isOfSwarm ? pool.name : (balancer.name ?? pool.name)
+    const name = pool.isGenerated ? pool.name : (balancer.name ?? pool.name)
     return { type: 'balancer', name, id: balancer.id, pool: pool.id }
   }
 }

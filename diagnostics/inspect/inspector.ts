@@ -25,7 +25,7 @@ import { idPrefixMin, lookUp, namesOf, unknownName } from './lookup.ts'
 
 /** The dependencies of the inspector. */
 export interface InspectorDependencies
-  extends Pick<Core, 'store' | 'hostId' | 'names' | 'selector'> {
+  extends Pick<Core, 'store' | 'hostId' | 'names' | 'selector' | 'liveness'> {
   readonly docker: Pick<Core['docker'], 'refresh' | 'listContainers' | 'isExpected' | 'client'>
   readonly forwarding: Pick<Core['forwarding'], 'call'>
   readonly containers: Pick<Core['containers'], 'unfilteredOf'>
@@ -149,7 +149,11 @@ export class Inspector implements InspectSource {
   async #current() {
     const { store: reader, hostId, names, selector, docker } = this.#dependencies
     await docker.refresh()
-    return { reader, names, inventory: listInventory(reader, names, hostId, selector) }
+    return {
+      reader,
+      names,
+      inventory: listInventory(reader, names, hostId, selector, this.#dependencies.liveness.isDead),
+    }
   }
 
   /** Resolves the id of a Docker container, which the topology does not contain. @throws ApiError, DockerError */

@@ -17,10 +17,12 @@ import { networkEgress } from '../../gateway/uplink/egress.ts'
 import { displayName, type Names } from '../../names/names.ts'
 import { addressOf, canonicalAddress, withPort } from '../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
-import { isOfService } from '../../topology/generated.ts'
+import { isOfService, isOfSwarm } from '../../topology/generated.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { hostNamer } from '../../topology/host-name.ts'
-import type { Binding, Chain, HealthMonitor, Network } from '../../topology/model.ts'
+import type { DeadHosts } from '../../topology/liveness.ts'
+import { shownCondition, stateOf } from '../../topology/member-view.ts'
+import type { Binding, Chain, HealthMonitor, Network, PoolMember } from '../../topology/model.ts'
 import { deviceMark } from '../../topology/references.ts'
 import { marked, referrers } from '../../topology/referrers.ts'
 import { isOfServicePort } from '../../topology/service-port.ts'
@@ -59,6 +61,7 @@ export function listInventory(
   names: Names,
   hostId: string,
   services: Services,
+  isDead: DeadHosts['isDead'] = () => false,
 ): ClusterInventory {
   const networks = listNetworks(reader, names, hostId)
   const networkNames = new Map(networks.map(({ id, name }) => [id, name]))
@@ -70,7 +73,7 @@ export function listInventory(
     networks,
     containers,
     groups: listGroups(reader, names, containers),
-    balancers: listBalancers(reader, names, { networks, containers }),
+    balancers: listBalancers(reader, names, { networks, containers }, isDead),
   }
 }
 
@@ -282,43 +285,37 @@ function listBalancers(
   reader: Reader,
   names: Names,
   { networks, containers }: Pick<ClusterInventory, 'networks' | 'containers'>,
+  isDead: DeadHosts['isDead'],
 ): readonly BalancerSummary[] {
   const poolsOf = finder(reader.list('balancerPool'), ({ loadBalancer }) => loadBalancer)
   const membersOf = finder(reader.list('poolMember'), ({ pool }) => pool)
   const vipsOf = finder(reader.list('vip'), ({ pool }) => pool)
   const ownersOf = ownerFinder(containers)
-  const place = ({ address, port }: { address: string; port: number }) =>
-    port === 0 ? address : withPort(address, port)
   const balancers = reader.list('loadBalancer').map(({ id, name, router, adminUp }) => {
     const attached = networks.filter(({ routers }) =>
       routers.some((candidate) => candidate.id === router),
     )
-    const containerAt = (address: string) => {
-      const owner = ownersOf(address).find(({ bridge }) => attached.some(({ id }) => id === bridge))
-      return owner && refOf(owner.container)
-    }
+    const containerOf = ({ address, endpoint, container }: PoolMember) =>
+      ownersOf(address).find((owner) =>
+        // The last address of a container that has stopped may be another's by now.
+        (endpoint ?? container) === undefined
+          ? attached.some(({ id }) => id === owner.bridge)
+          : owner.container.endpoints.some(({ id }) => id === endpoint),
+      )?.container
     const pools = poolsOf(id).map((pool): PoolSummary => {
-      const members = membersOf(pool.id).map((member) => ({
-        id: member.id,
-        address: member.address,
-        port: member.port,
-        text: place(member),
-        container: containerAt(member.address),
-        weight: member.weight,
-        state: member.adminUp ? (member.status ?? ('active' as const)) : ('down' as const),
-      }))
-      const isOfSwarm = isOfService(pool.id)
-      // Swarm names a task `SERVICE.SLOT.ID`.
-      const service = members
-        .find((member) => isOfSwarm && member.container)
-        ?.container?.name.split('.')
+      const members = membersOf(pool.id).map((member) =>
+        summarizeMember(member, shownCondition(reader, member, isDead), containerOf(member)),
+      )
+      const { peerNames = [] } = pool
       const monitor = reader.get('healthMonitor', pool.healthMonitor)
       return {
         id: pool.id,
         name:
-          pool.name ?? service?.[0] ?? vipsOf(pool.id).map(place)[0] ?? displayName(pool.id, names),
+          pool.name ?? peerNames[0] ?? vipsOf(pool.id).map(place)[0] ?? displayName(pool.id, names),
         isUp: pool.adminUp,
-        isOfSwarm,
+        isOfSwarm: isOfSwarm(pool.id),
+        isGenerated: isOfService(pool.id),
+        names: peerNames,
         monitor: monitor && describeMonitor(monitor),
         vips: vipsOf(pool.id).map((vip) => ({
           id: vip.id,
@@ -338,6 +335,32 @@ function listBalancers(
     return { id, name, router: owner, isUp: adminUp, pools: pools.sort(byName) }
   })
   return balancers.sort(byName)
+}
+
+function place({ address, port }: Pick<PoolMember, 'address' | 'port'>): string {
+  return port === 0 ? address : withPort(address, port)
+}
+
+type MemberSummary = PoolSummary['members'][number]
+
+function summarizeMember(
+  member: PoolMember,
+  condition: MemberSummary['condition'],
+  container: ContainerRef | undefined,
+): MemberSummary {
+  const { id, address, port, weight, container: follows, copyOf } = member
+  return {
+    id,
+    address,
+    port,
+    text: place(member),
+    container: container && refOf(container),
+    weight,
+    state: stateOf(member, condition),
+    condition,
+    ...(follows && { follows }),
+    ...(copyOf && { copyOf }),
+  }
 }
 
 function describeMonitor(monitor: HealthMonitor): string {

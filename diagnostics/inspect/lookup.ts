@@ -72,8 +72,9 @@ function candidatesOf({ containers, networks, groups, balancers }: ClusterInvent
         type: 'balancer',
         value,
         name: value.name,
-        aliases: value.pools.flatMap(({ name, vips }) => [
+        aliases: value.pools.flatMap(({ name, names, vips }) => [
           name,
+          ...names,
           ...vips.flatMap((vip) => [vip.address, vip.name ?? vip.address]),
         ]),
         ids: [value.id],
@@ -110,18 +111,16 @@ export function lookUp(inventory: ClusterInventory, request: InspectRequest) {
   if (matches === undefined) return undefined
   const containers = named.filter((subject) => subject.type === 'container')
   const local = containers.filter(({ value }) => value.host === inventory.host)
-  // A Swarm service has a pool on each of its networks.
-  const pools = matches.flatMap((match) =>
-    match.type === 'balancer'
-      ? match.value.pools.filter((pool) => pool.isOfSwarm && pool.name === name)
-      : [],
-  )
-  const [first] = matches
-  if (first?.type === 'balancer' && matches.length > 1 && pools.length === matches.length)
-    return {
-      found: { ...first, value: { ...first.value, name, router: undefined, pools } },
-      notes: [],
-    }
+  // A service has a pool on each of its networks, and their load balancers also have those of other services.
+  const poolsOf = (match: Candidate) =>
+    match.type === 'balancer' && match.name !== name
+      ? match.value.pools.filter((pool) => pool.isGenerated && pool.names.includes(name))
+      : []
+  const [first, second] = matches
+  if (first?.type === 'balancer' && matches.every((match) => poolsOf(match).length > 0)) {
+    const value = { ...first.value, ...(second && { name, router: undefined }) }
+    return { found: { ...first, value: { ...value, pools: matches.flatMap(poolsOf) } }, notes: [] }
+  }
   const unambiguous = [matches, containers, local].find(({ length }) => length === 1)
   const found = unambiguous?.[0]
   const choice = (candidate: Candidate) =>

@@ -4,22 +4,29 @@ import { displayName, type Names } from '../../names/names.ts'
 import type { FlowStateCause } from '../../problems/balancer.ts'
 import type { Problem } from '../../problems/index.ts'
 import { addressOf, isIpv6 } from '../../topology/cidr.ts'
-import { isOfService } from '../../topology/generated.ts'
-import { groupBy } from '../../topology/group-by.ts'
-import type { PoolMember, Vip } from '../../topology/model.ts'
+import { isOfService, isOfSwarm } from '../../topology/generated.ts'
+import type { DeadHosts } from '../../topology/liveness.ts'
+import { findIdleMembers, idleMembersText, membersOfVip } from '../../topology/member-view.ts'
+import type { Vip } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { VipStatus } from './status.ts'
 
+interface Sources {
+  readonly store: Reader
+  readonly hostId: string
+  readonly names: Names
+  readonly liveness: Pick<DeadHosts, 'isDead'>
+}
+
 /** Returns an entry for each VIP. */
 export function describeVips(
-  store: Reader,
-  names: Names,
+  { store, names, liveness }: Sources,
   causes: Readonly<Record<string, FlowStateCause>> = {},
 ): readonly VipStatus[] {
-  const members = groupBy(store.list('poolMember'), sideOf)
   return store.list('vip').map((vip) => {
-    const all = members.get(sideOf(vip)) ?? []
+    const all = membersOfVip(store, vip)
+    const idle = findIdleMembers(store, all, names, liveness.isDead)
     const flowState = causes[store.get('loadBalancer', vip.loadBalancer)?.router ?? '']
     return {
       id: vip.id,
@@ -32,21 +39,18 @@ export function describeVips(
       ),
       up: isUp(store, vip),
       members: all.length,
-      healthyMembers: all.filter(isHealthy).length,
+      healthyMembers: all.length - idle.length,
+      ...(idle.length > 0 && { idleMembers: idle }),
       ...(flowState && { flowState }),
     }
   })
 }
 
 /** Returns the pools that cannot serve their VIP, and the containers on this host that have a VIP's address. */
-export function findBalancerProblems(
-  store: Reader,
-  host: string,
-  names: Names,
-): readonly Problem[] {
+export function findBalancerProblems(sources: Sources): readonly Problem[] {
+  const { store, hostId: host, names } = sources
   const vips = store.list('vip').filter((vip) => isUp(store, vip) && !isOrchestrated(store, vip))
   if (vips.length === 0) return []
-  const members = groupBy(store.list('poolMember'), sideOf)
   const containers = new Map(
     referrers(store, 'endpoint', 'host', host).flatMap(({ id, network, address, address6 }) =>
       [address, address6].flatMap((cidr) =>
@@ -56,14 +60,9 @@ export function findBalancerProblems(
       ),
     ),
   )
-  const problems: Problem[] = []
-  for (const vip of new Map(vips.map((vip) => [sideOf(vip), vip])).values()) {
-    const all = members.get(sideOf(vip)) ?? []
-    if (all.some(isHealthy)) continue
-    const { loadBalancer: balancer, pool } = namesOf(store, vip, names)
-    const failing = all.filter(({ status }) => status === 'inactive').length
-    problems.push({ code: 'pool-no-healthy-member', balancer, pool, members: all.length, failing })
-  }
+  // The VIPs of a pool that have one address family share their members.
+  const sides = new Map(vips.map((vip) => [`${vip.pool} ${isIpv6(vip.address)}`, vip]))
+  const problems = [...sides.values()].flatMap((vip) => findPoolProblem(sources, vip) ?? [])
   for (const vip of vips) {
     const { address } = vip
     const id = containers.get(`${store.get('loadBalancer', vip.loadBalancer)?.router} ${address}`)
@@ -72,6 +71,20 @@ export function findBalancerProblems(
     problems.push({ code: 'address-duplicate', container: displayName(id, names), address, other })
   }
   return problems
+}
+
+function findPoolProblem({ store, names, liveness }: Sources, vip: Vip): Problem | undefined {
+  const all = membersOfVip(store, vip)
+  const idle = findIdleMembers(store, all, names, liveness.isDead)
+  const count = (...conditions: readonly string[]) =>
+    idle.filter(({ condition }) => conditions.includes(condition)).length
+  if (idle.length < all.length || count('starting') > 0) return undefined
+  // The pool of a label is empty, or stopping, whenever its service is down on purpose.
+  if (isOfService(vip.pool) && count('unhealthy', 'host-down') === 0) return undefined
+  const { loadBalancer: balancer, pool } = namesOf(store, vip, names)
+  const counts = { members: all.length, failing: count('failing') }
+  const named = count('failing', 'drained') < idle.length && { idle: idleMembersText(idle) }
+  return { code: 'pool-no-healthy-member', balancer, pool, ...counts, ...named }
 }
 
 function namesOf(store: Reader, vip: Vip, names: Names) {
@@ -90,15 +103,6 @@ function isUp(store: Reader, vip: Vip): boolean {
 
 /** Swarm and Octavia empty their pools on purpose, and show the state of the members to their own users. */
 function isOrchestrated(store: Reader, { loadBalancer: id, pool }: Vip): boolean {
-  if (isOfService(pool)) return true
+  if (isOfSwarm(pool)) return true
   return (findObject(store, 'routers', id) ?? findObject(store, 'loadbalancers', id)) !== undefined
-}
-
-function isHealthy({ adminUp, weight, status }: PoolMember): boolean {
-  return adminUp && weight > 0 && status !== 'inactive'
-}
-
-/** Returns a key for a pool and an address family. A VIP uses only the members of its family. */
-function sideOf({ pool, address }: Vip | PoolMember): string {
-  return `${pool} ${isIpv6(address)}`
 }

@@ -22,7 +22,7 @@ import type { EndpointStatus, NetworkStatus, Status, StatusSections } from './st
 
 /** The dependencies of the status. */
 export interface StatusDependencies
-  extends Pick<Core, 'settings' | 'hostId' | 'store' | 'names' | 'reconciler'> {
+  extends Pick<Core, 'settings' | 'hostId' | 'store' | 'names' | 'reconciler' | 'liveness'> {
   readonly docker: Pick<Core['docker'], 'refresh' | 'probe' | 'networks'>
   readonly containers: Pick<Core['containers'], 'notes'>
   readonly forwarding: Pick<Core['forwarding'], 'status'>
@@ -105,7 +105,7 @@ export async function collectStatus(
     },
     networks: networksOf(store, networks, names, hostId),
     endpoints: endpointsOf(store, own('endpoint'), names),
-    vips: describeVips(store, names, forwarding.forwarder?.balancedByAgents),
+    vips: describeVips(dependencies, forwarding.forwarder?.balancedByAgents),
     uplinks: uplinksOf(store, own('uplink')),
     forwarding,
     memory: { agentBytes: process.memoryUsage.rss(), mapBytes: forwarding.forwarder?.mapBytes },

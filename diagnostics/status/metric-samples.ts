@@ -8,6 +8,7 @@ import { describeProblems } from '../../problems/index.ts'
 import type { LoopCounters } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
+import { shownCondition, stateOf } from '../../topology/member-view.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { StatusDependencies } from './collect.ts'
@@ -29,7 +30,7 @@ export type Measured = readonly [
 /** The dependencies of the metrics. */
 export type MetricsDependencies = Pick<
   StatusDependencies,
-  'settings' | 'hostId' | 'store' | 'names' | 'forwarding' | 'sections'
+  'settings' | 'hostId' | 'store' | 'names' | 'forwarding' | 'sections' | 'liveness'
 >
 
 /** Samples all metrics. */
@@ -92,7 +93,7 @@ export async function measure(
     ...measureCluster(sections),
     ...measureEncryption(sections, hostName(hostId)),
     ...measureGateways(sections),
-    ...measureTopology(store, names, hostId),
+    ...measureTopology(dependencies),
     ...measureRuntime(scope),
   ]
 }
@@ -194,18 +195,20 @@ function measureGateways({ sessions = [], vteps }: StatusSections): readonly Mea
   ]
 }
 
-function measureTopology(reader: Reader, names: Names, host: string): readonly Measured[] {
+function measureTopology(dependencies: MetricsDependencies): readonly Measured[] {
+  const { store: reader, names, hostId: host, liveness } = dependencies
   const members = new Map(
     reader.list('balancerPool').map(({ id }) => [id, { active: 0, inactive: 0, down: 0 }]),
   )
-  for (const { pool, adminUp, status = 'active' } of reader.list('poolMember')) {
-    const counts = members.get(pool)
-    if (counts !== undefined) counts[adminUp ? status : 'down']++
+  for (const member of reader.list('poolMember')) {
+    const counts = members.get(member.pool)
+    if (counts !== undefined)
+      counts[stateOf(member, shownCondition(reader, member, liveness.isDead))]++
   }
   const health = [...members].flatMap(([id, counts]) =>
     Object.entries(counts).map(
       ([state, count]): Sample => [
-        { pool: reader.get('balancerPool', id)?.name ?? id, state },
+        { pool: reader.get('balancerPool', id)?.name ?? names.get(id) ?? id, state },
         count,
       ],
     ),

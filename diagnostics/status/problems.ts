@@ -17,7 +17,7 @@ import {
 /** Registers the problems. Each kind has its own source, so that a check that throws hides no other problem. */
 export function addDerivedProblems(
   scope: Scope,
-  core: Pick<Core, 'settings' | 'hostId' | 'store' | 'links' | 'names' | 'forwarding'>,
+  core: Pick<Core, 'settings' | 'hostId' | 'store' | 'links' | 'names' | 'forwarding' | 'liveness'>,
   isUnderlaySetting: boolean,
 ): void {
   const { settings, hostId, store, links, names, forwarding } = core
@@ -32,7 +32,7 @@ export function addDerivedProblems(
     ]
   })
   scope.addProblems('the networks', () => findDisconnected(store, hostId, names))
-  scope.addProblems('the load balancers', () => findBalancerProblems(store, hostId, names))
+  scope.addProblems('the load balancers', () => findBalancerProblems(core))
   const { underlay } = settings
   if (underlay !== undefined)
     scope.addProblems('the underlay', () =>

@@ -12,6 +12,7 @@ import { duration } from '../../text/duration.ts'
 import { joinLines } from '../../text/escape.ts'
 import { table } from '../../text/table.ts'
 import { withPort } from '../../topology/cidr.ts'
+import { type IdleMember, idleMembersText } from '../../topology/member-view.ts'
 import type { EgressMode } from '../../topology/schema/docker.ts'
 import type { VtepStatus } from '../../vtep/controllers.ts'
 
@@ -69,6 +70,8 @@ export interface VipStatus {
   readonly members: number
   /** The number of members that receive new connections. */
   readonly healthyMembers: number
+  /** The other members, if there are any. */
+  readonly idleMembers?: readonly IdleMember[]
   /** Present if the agents balance the connections, instead of the kernels. */
   readonly flowState?: FlowStateCause
 }
@@ -165,6 +168,7 @@ export function formatStatus(status: Status): string {
       status.uplinks.map((uplink) => [uplink.router, uplink.interface, uplink.address]),
     ),
     ...formatVips(status.vips),
+    ...formatIdleMembers(status.vips),
     ...formatFlowStateVips(status.vips),
     ...formatConnections(status),
     ...formatSessions(status.sessions),
@@ -277,6 +281,14 @@ export function formatVips(vips: readonly VipStatus[]): readonly string[] {
     vip.published.join(' ') || '-',
   ])
   return ['', ...table(['LOAD BALANCER', 'VIP', 'POOL', 'HEALTHY', 'PUBLISHED'], rows)]
+}
+
+/** Returns a line for each pool that has members which are not healthy. */
+export function formatIdleMembers(vips: readonly VipStatus[]): readonly string[] {
+  const notes = vips.flatMap(({ pool, up, idleMembers }) =>
+    up && idleMembers ? `Not healthy in pool ${pool}: ${idleMembersText(idleMembers)}.` : [],
+  )
+  return [...new Set(notes)]
 }
 
 /** Returns a line for each load balancer that does not run in the kernel. */
