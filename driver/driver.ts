@@ -10,6 +10,8 @@ import type { Source } from '../runtime/trigger.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { DeadHosts } from '../topology/liveness.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
+import { Membership } from './balance/membership.ts'
+import { Readiness } from './balance/readiness.ts'
 import { handleCni } from './cni/cni.ts'
 import { type Containers, startContainers } from './container/containers.ts'
 import type { Examined } from './container/examined.ts'
@@ -146,6 +148,8 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   })
   new ServiceWatch(scope, { store, docker, engine })
   new LocalTasks(scope, { store, host, docker })
+  new Membership(scope, { state, docker, containers, readGateway: () => undefined })
+  new Readiness(scope, { state, docker, records: containers.records })
   followHostPeers(scope, state, links)
   followSharedLists(scope, state)
   followStoredLists(scope, state, names)

@@ -31,6 +31,9 @@ export function readUnfiltered(text = ''): readonly string[] {
   return text.match(/[\w.-]+/g) ?? []
 }
 
+/** The container labels that make it a member of a VIP, and that publish the VIP's ports. */
+export const vipLabels = { name: 'org.midonet.vip', publish: 'org.midonet.vip.publish' } as const
+
 /** The network option that refuses containers without their own list. */
 export const requirePolicyKey = 'org.midonet.require-policy'
 

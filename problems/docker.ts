@@ -62,11 +62,12 @@ export const dockerProblems = {
   'label-unknown': (p: Label & { meant?: string }) =>
     `container ${p.container}: label ${p.label} has no effect; ` +
     (p.meant === undefined
-      ? 'the labels are org.midonet.ingress, egress, observe, security-groups and unfiltered, ' +
+      ? 'the labels are org.midonet.ingress, egress, observe, security-groups, unfiltered, vip and vip.publish, ' +
         'and other settings are driver options'
       : `did you mean ${p.meant}?`),
   'label-invalid': (p: Container & Failure) =>
     `container ${p.container}: all traffic is blocked, because its filters cannot be applied: ${p.reason}`,
+  'vip-label-ignored': (p: Container & Failure) => `container ${p.container}: ${p.reason}`,
   'label-from-image': (p: Label) =>
     `container ${p.container}: ${p.label === groupsLabel ? 'all traffic is blocked' : 'a label is ignored'} because ` +
     `its image sets ${p.label}, which only the user may set; ${ownLabel}`,

@@ -25,6 +25,7 @@ const parts: readonly { readonly kind: Kind; readonly field: string; readonly of
   { kind: 'vip', field: 'loadBalancer', of: 'loadBalancer' },
   { kind: 'vip', field: 'pool', of: 'balancerPool' },
   { kind: 'poolMember', field: 'pool', of: 'balancerPool' },
+  { kind: 'poolMember', field: 'copyOf', of: 'poolMember' },
   { kind: 'bgpPeer', field: 'router', of: 'router' },
   { kind: 'bgpNetwork', field: 'router', of: 'router' },
   { kind: 'vtepBinding', field: 'vtep', of: 'vtep' },

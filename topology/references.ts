@@ -146,7 +146,10 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
     case 'bgpNetwork':
       return [named('router', 'router', value.router)]
     case 'poolMember':
-      return [named('pool', 'balancerPool', value.pool)]
+      return [
+        named('pool', 'balancerPool', value.pool),
+        ...optional('copyOf', 'poolMember', value.copyOf),
+      ]
     case 'vip':
       return [
         named('loadBalancer', 'loadBalancer', value.loadBalancer),
@@ -261,7 +264,8 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
       return [{ mark: `bgp network ${value.router} ${subnetOf(value.prefix)}`, problem }]
     }
     case 'poolMember':
-      return value.copyOf === undefined ? [serverClaim(value)] : []
+      // The endpoint of a generated member is unique already.
+      return (value.container ?? !value.endpoint) ? [serverClaim(value)] : []
     case 'balancerPool':
     case 'healthMonitor':
     case 'bridge':
@@ -506,9 +510,10 @@ export function listenClaim({ loadBalancer, address, protocol, port }: Vip): Cla
 }
 
 /** Returns the claim that prevents a server from being in a pool twice. */
-export function serverClaim({ pool, address, port, container }: PoolMember): Claim {
+export function serverClaim({ pool, address, port, container, project }: PoolMember): Claim {
+  const name = container && (project ? `${project}/${container}` : container)
   const family = isIpv6(address) ? ' (IPv6)' : ''
-  const where = container ? `${container}:${port}${family}` : `${canonicalAddress(address)}:${port}`
+  const where = name ? `${name}:${port}${family}` : `${canonicalAddress(address)}:${port}`
   return {
     mark: `member ${pool} ${where}`,
     problem: `${where} is already in pool ${pool}; use the existing member`,

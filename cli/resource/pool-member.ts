@@ -1,8 +1,12 @@
-/** The CLI collection for the members of a pool, which can be specified by container name. */
-import type { Client, Item } from '../client.ts'
+/** The CLI collection for the members of a pool, which can follow a container or a service. */
+import type { ContainerSummary } from '../../api/inspect-view.ts'
+import type { Client } from '../client.ts'
 import { CliError, syntaxError } from '../error.ts'
 import { type Collection, stored, type Values } from './collection.ts'
-import { choice, field, number, state, textOf } from './field.ts'
+import { choice, field, number, state, textOf, type Value } from './field.ts'
+
+/** The fields of a member that follows a container. They are values without an attribute. */
+const followed = ['project', 'endpoint', 'unready'] as const
 
 const members = stored({
   name: 'member',
@@ -15,66 +19,79 @@ const members = stored({
     {
       name: 'container',
       isName: true,
-      usage: "NAME, in place of address (uses the container's current address)",
-      read: (item) => textOf(item.container),
+      usage: 'NAME, in place of address (follows a container, or all replicas of a service)',
+      read: ({ project, container }) => (project ? `${project}/${container}` : textOf(container)),
     },
     number('protocol-port', 'port'),
     number('weight', 'weight'),
     state,
     choice('status', 'status', { ACTIVE: 'active', INACTIVE: 'inactive' }),
+    { name: 'unready', readOnly: true, read: (item) => textOf(item.unready) },
+    { name: 'replicas', readOnly: true, read: (item) => textOf(item.replicas) },
   ],
+  combine: (_, values) =>
+    values.has('address')
+      ? Object.fromEntries(
+          ['container', ...followed].map((name) => [name, values.get(name)?.text ?? null]),
+        )
+      : {},
 })
 
-/** The collection. Only `list` adds the name of the container that has a member's address. */
+/** The collection. Only `list` adds a member's further replicas, and the container that has its address. */
 export const poolMember: Collection = {
   ...members,
   async list(client, pool) {
     const items = await members.list(client, pool)
-    const containers = items.length === 0 ? [] : await containersOf(client, pool?.id)
+    const places = items.length === 0 ? [] : await placesOf(client, pool?.id)
     const names = new Map(
-      containers.flatMap(({ address, name, isLocal }) => (isLocal ? [[address, name]] : [])),
+      places.flatMap(({ address, name, isLocal }) => (isLocal ? [[address, name]] : [])),
     )
-    return items.map((item) => ({ ...item, container: names.get(String(item.address)) }))
+    return items
+      .filter(({ copyOf }) => copyOf === undefined)
+      .map((item) => {
+        const copies = items.flatMap(({ copyOf, address }) => (copyOf === item.id ? address : []))
+        const container = item.container ?? names.get(String(item.address))
+        return { ...item, container, ...(copies.length > 0 && { replicas: copies.join(',') }) }
+      })
   },
   create: async (client, pool, values) =>
-    members.create(client, pool, await withAddress(client, pool?.id, values)),
+    members.create(client, pool, await withPlace(client, pool?.id, values)),
   set: async (client, item, values) =>
-    members.set(client, item, await withAddress(client, textOf(item.pool), values)),
+    members.set(client, item, await withPlace(client, textOf(item.pool), values)),
 }
 
-interface Container {
-  readonly name: string | undefined
+/** One address of a running container. */
+interface Place extends Pick<ContainerSummary, 'name' | 'host' | 'service' | 'project'> {
+  readonly endpoint: string
   readonly address: string
   /** True if the network is attached to the router of the load balancer. */
   readonly isLocal: boolean
 }
 
-/** Returns one entry for each address of an endpoint. */
-async function containersOf(client: Client, pool = ''): Promise<readonly Container[]> {
+async function placesOf(client: Client, pool = ''): Promise<readonly Place[]> {
   const balancer = (await client.find('balancerPool', pool))?.loadBalancer
   const router = (await client.find('loadBalancer', String(balancer)))?.router
-  const [endpoints, networks, names] = await Promise.all([
-    client.list('endpoint'),
+  const [containers, networks] = await Promise.all([
+    client.call('GET', '/containers?all=true') as Promise<readonly ContainerSummary[]>,
     client.list('network', { router: String(router) }),
-    client.names(),
   ])
-  const local = new Set<unknown>(networks.map(({ id }) => id))
-  return endpoints.flatMap(({ id, address, address6, network }: Item) =>
-    [address, address6].flatMap((cidr) => {
-      const host = textOf(cidr)?.split('/')[0]
-      return host === undefined
-        ? []
-        : { name: names[id], address: host, isLocal: local.has(network) }
-    }),
-  )
+  const local = new Set(networks.map(({ bridge }) => bridge))
+  return containers
+    .filter(({ isInterface }) => !isInterface)
+    .flatMap(({ endpoints, ...container }) =>
+      endpoints.flatMap(({ id: endpoint, bridge, addresses }) =>
+        addresses.map((address) => ({
+          ...container,
+          endpoint,
+          address,
+          isLocal: local.has(bridge),
+        })),
+      ),
+    )
 }
 
-/** Adds the address of the container that a command names. */
-async function withAddress(
-  client: Client,
-  pool: string | undefined,
-  values: Values,
-): Promise<Values> {
+/** Adds the address and the endpoint of a container that the command names. */
+async function withPlace(client: Client, pool = '', values: Values): Promise<Values> {
   const name = values.get('container')?.text
   const address = values.get('address')?.text
   if (name === undefined && address !== undefined && /^[a-z][^:]*$/i.test(address))
@@ -83,26 +100,74 @@ async function withAddress(
       `address ${address} is not an IP address; use container ${address}`,
     )
   if (name === undefined) return values
-  const named = (await containersOf(client, pool)).filter((container) => container.name === name)
-  if (address !== undefined) {
-    if (named.some((container) => container.address === address)) return values
+  const fields = await findFollowed(client, pool, name, address)
+  const added = ['container', 'address', ...followed].map(
+    (key) => [key, { text: textOf(fields[key]), not: false }] as const,
+  )
+  return new Map<string, Value>([...values, ...added])
+}
+
+async function findFollowed(
+  client: Client,
+  pool: string,
+  name: string,
+  address: string | undefined,
+): Promise<Readonly<Record<string, unknown>>> {
+  const [container = '', project] = name.split('/').reverse()
+  const isIpv6 = (text: unknown) => String(text).includes(':')
+  // A file that is applied again must not move the member, nor fail while its container is stopped.
+  const existing = (await client.list('poolMember', { pool, container })).find(
+    (member) =>
+      (project ?? member.project) === member.project && isIpv6(member.address) === isIpv6(address),
+  )
+  if (existing !== undefined) return existing
+  const places = await placesOf(client, pool)
+  const exact = places.filter((place) => place.name === name)
+  const ofService = places.filter(
+    (place) => place.service === container && (project ?? place.project) === place.project,
+  )
+  const named = exact.length > 0 ? exact : ofService
+  if (named.length === 0 && address !== undefined)
+    return { container, project, address, unready: 'stopped' }
+  const place = choosePlace(named, name, address, exact.length === 0)
+  return { ...place, container, project: exact.length > 0 ? undefined : place.project }
+}
+
+function choosePlace(
+  named: readonly Place[],
+  name: string,
+  address: string | undefined,
+  isService: boolean,
+): Place {
+  const prefer = (all: readonly Place[], isBetter: (place: Place) => boolean) =>
+    all.some(isBetter) ? all.filter(isBetter) : all
+  // A dual-stack container is added with its IPv4 address, unless the command names the other.
+  const places =
+    address === undefined
+      ? prefer(
+          prefer(named, ({ isLocal }) => isLocal),
+          (place) => !place.address.includes(':'),
+        )
+      : named.filter((place) => place.address === address)
+  const [first] = places
+  if (first === undefined && address !== undefined)
     throw syntaxError(
       ['address', address],
       `container ${name} does not have this address; specify only one of them`,
     )
-  }
-  const local = named.filter(({ isLocal }) => isLocal)
-  const all = (local.length > 0 ? local : named).map((container) => container.address)
-  // A dual-stack container is added with its IPv4 address, unless the command names the other.
-  const addresses = all.some((address) => !address.includes(':'))
-    ? all.filter((address) => !address.includes(':'))
-    : all
-  if (addresses.length === 1)
-    return new Map([...values, ['address', { text: addresses[0], not: false }]])
+  if (first === undefined)
+    throw new CliError(
+      'NOT_FOUND',
+      `container or service ${name} not found; it must be running and have an address on a MidoNet network`,
+    )
+  const projects = [...new Set(places.map(({ project }) => `${project}/${name}`))]
+  if (isService && projects.length > 1)
+    throw new CliError('REFUSED', `several projects have ${name}; write ${projects.join(' or ')}`)
+  const own = places.filter((place) => place.name === first.name && place.host === first.host)
+  if (own.length === 1) return first
+  const addresses = own.map((place) => place.address).join(', ')
   throw new CliError(
     'NOT_FOUND',
-    addresses.length === 0
-      ? `container ${name} not found; it must be running and have an address on a MidoNet network`
-      : `container ${name} has the addresses ${addresses.join(', ')}; choose one with address ADDRESS`,
+    `container ${name} has the addresses ${addresses}; choose one with address ADDRESS`,
   )
 }

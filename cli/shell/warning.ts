@@ -51,7 +51,7 @@ const lastingAlternatives: readonly (readonly [RegExp, string])[] = [
   [/mirror|^tracerequest$/, "the network's bridge instead of the port"],
 ]
 
-/** Returns the warnings for settings that are tied to the current port or address of a container. */
+/** Returns the warnings for settings that are tied to the current port of a container. */
 export async function containerWarnings(
   client: Client,
   collection: Collection,
@@ -90,11 +90,5 @@ export async function containerWarnings(
         `this ${setting} replaces the network policy of container ${name} in that direction`,
       )
   }
-  const container = values.get('container')?.text
-  if (collection.kind === 'poolMember' && container !== undefined)
-    warnings.add(
-      `the member stores the current address of container ${container}, ` +
-        'which can change on a restart unless the container has a fixed address (--ip)',
-    )
   return [...warnings]
 }

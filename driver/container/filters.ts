@@ -6,7 +6,7 @@
  * applies only where it cannot allow more than the container would be allowed without it.
  */
 
-import { policyOptionNames, unfilteredLabel } from '../../names/option-names.ts'
+import { policyOptionNames, unfilteredLabel, vipLabels } from '../../names/option-names.ts'
 import { groupsWithPolicy } from '../../problems/docker.ts'
 import type { Problem } from '../../problems/index.ts'
 import type { Network } from '../../topology/model.ts'
@@ -23,7 +23,7 @@ import { checkOwnList, effectivePolicy, policyAsWritten } from '../model/policy/
 import { readPolicy } from '../model/policy/options.ts'
 import { BypassError, type Exposure, faultError } from './exposure.ts'
 import type { Owner } from './identify.ts'
-import { filterLabels, hasPrefix, meantLabel } from './label-keys.ts'
+import { filterLabels, hasPrefix, knownLabels, meantLabel } from './label-keys.ts'
 import { labelsOf, type Options } from './record.ts'
 import { lostOptions } from './remembered.ts'
 
@@ -178,7 +178,7 @@ function checkKeys({ container }: Owner, user: Options): readonly Problem[] {
       `unknown label ${JSON.stringify(misspelled.slice(0, 80))}; did you mean ${meantLabel(misspelled)}?`,
     )
   return Object.keys(labelsOf(container))
-    .filter((key) => !filterLabels.includes(key))
+    .filter((key) => !knownLabels.includes(key))
     .slice(0, reportedMax)
     .map((key) => {
       const meant = meantLabel(key)
@@ -191,6 +191,7 @@ function checkKeys({ container }: Owner, user: Options): readonly Problem[] {
 function findIgnored({ container }: Owner, own: Policy, image: Options): readonly Problem[] {
   const opening = [
     unfilteredLabel,
+    ...Object.values(vipLabels),
     ...(own.observes === undefined ? [policyOptionNames.observe] : []),
   ]
   return opening

@@ -3,6 +3,7 @@ import {
   containerOptionNames,
   policyOptionNames,
   unfilteredLabel,
+  vipLabels,
 } from '../../names/option-names.ts'
 import { closest } from '../../text/typing.ts'
 
@@ -22,7 +23,10 @@ export const filterLabels: readonly string[] = [
   unfilteredLabel,
 ]
 
-const words = filterLabels.map((key) => key.slice(prefix.length))
+/** All labels that have an effect. */
+export const knownLabels: readonly string[] = [...filterLabels, ...Object.values(vipLabels)]
+
+const words = knownLabels.map((key) => key.slice(prefix.length))
 
 /** Returns whether a label is MidoNet's, or looks like it. */
 export function isMidonetLabel(key: string): boolean {
@@ -36,12 +40,12 @@ export function hasPrefix(key: string): boolean {
 
 /** Returns the label of which a key is a misspelling, if any. */
 export function meantLabel(key: string): string | undefined {
-  if (filterLabels.includes(key)) return undefined
+  if (knownLabels.includes(key)) return undefined
   // In a list of labels, a value that follows a colon instead of an equals sign becomes a part of the key.
   const [typed = ''] = key.slice(0, 80).trim().toLowerCase().split(/[:\s]/)
   const word = /(?:^|\.)midonet\.(.+)$/.exec(typed)?.[1]
   if (word === undefined)
-    return words.some((known) => typed.endsWith(known)) ? closest(typed, filterLabels) : undefined
+    return words.some((known) => typed.endsWith(known)) ? closest(typed, knownLabels) : undefined
   const meant = closest(word, words)
   return meant && prefix + meant
 }

@@ -2,6 +2,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import { mayWriteFormat } from '../../topology/host-format.ts'
 import type { DockerName, Endpoint } from '../../topology/model.ts'
+import { labelVipsOn } from '../../topology/named-vip.ts'
 import { hasLists } from '../../topology/policy/list.ts'
 import { referrers } from '../../topology/referrers.ts'
 import { nameLimits } from '../../topology/schema/docker.ts'
@@ -72,16 +73,21 @@ function withNameScope(
 }
 
 /** A scope only grows, so a record that is missing for a moment opens nothing. */
-function readScope(reader: Reader, records: ScopeRecords, { id, nameScope: before }: Endpoint) {
+function readScope(reader: Reader, records: ScopeRecords, endpoint: Endpoint) {
+  const { id, nameScope: before } = endpoint
   const container = records.ofEndpoint(id)
-  const attachment = container?.networks.find(({ endpoint }) => endpoint === id)
+  const attachment = container?.networks.find((one) => one.endpoint === id)
   const project = container && provenServiceOf(container)?.project?.toLowerCase()
   const links = attachment?.links?.slice(0, nameLimits.links)
   const isShared = project !== undefined && reader.list('host').length > 1
   for (const { service } of isShared ? ofProject(reader.list('dockerName'), project) : [])
     records.projects.note(service)
   const known = project === undefined ? [] : records.projects.servicesOf(project)
-  const services = [...new Set([...(before?.services ?? []), ...known])].slice(
+  // A VIP of the project hides its namesakes like a service.
+  const vips = labelVipsOn(reader, reader.get('network', endpoint.network)?.bridge ?? '')
+    .filter((vip) => vip.project === project)
+    .map(({ name }) => name)
+  const services = [...new Set([...(before?.services ?? []), ...known, ...vips])].slice(
     0,
     nameLimits.services,
   )

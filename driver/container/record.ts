@@ -73,6 +73,9 @@ export interface HostConfig {
   /** The values of `--dns` and `--dns-search`. */
   readonly dnsServers: readonly string[]
   readonly dnsSearch: readonly string[]
+  /** The stop signal by name or number, and the seconds until Docker kills the container, if they are set. */
+  readonly stopSignal?: string
+  readonly stopSeconds?: number
   /** The addresses of `--add-host` by lower-case name, if there are any. */
   readonly extraHosts?: ReadonlyMap<string, string>
 }
@@ -167,6 +170,8 @@ const descriptionSchema = z.object({
     .object({
       Labels: options,
       MacAddress: text,
+      StopSignal: text,
+      StopTimeout: z.number().nullish(),
       ExposedPorts: z.record(z.string(), z.unknown()).nullish(),
     })
     .nullish(),
@@ -214,7 +219,13 @@ export function readContainer(id: string, description: unknown): Container {
     ...(HostConfig?.NetworkMode && { createdOn: HostConfig.NetworkMode }),
     ...(NetworkSettings?.SandboxKey && { sandbox: NetworkSettings.SandboxKey }),
     ...readLabels(name, Image ?? '', labels, HostConfig?.VolumesFrom ?? []),
-    config: HostConfig ? hostConfigOf(HostConfig, Config?.ExposedPorts ?? {}) : undefined,
+    config: HostConfig
+      ? {
+          ...hostConfigOf(HostConfig, Config?.ExposedPorts ?? {}),
+          ...(Config?.StopSignal && { stopSignal: Config.StopSignal }),
+          ...(typeof Config?.StopTimeout === 'number' && { stopSeconds: Config.StopTimeout }),
+        }
+      : undefined,
     networks,
   }
 }

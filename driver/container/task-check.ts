@@ -3,7 +3,7 @@ import { describeRoutingMesh } from '../../problems/exposure.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DockerClient } from '../engine/docker.ts'
 import { within } from '../error.ts'
-import { canPublish } from '../model/swarm/service.ts'
+import { canPublish } from '../model/balance/service-pool.ts'
 import { limits } from './examine.ts'
 import type { Examined } from './examined.ts'
 import { BypassError, nameOf } from './exposure.ts'
@@ -36,7 +36,9 @@ export async function checkTask(
     ({ driver, network }) => driver === 'implicit' && network !== gatewayBridge,
   )
   if (mesh === undefined) return
-  const isServed = exposure.interfaces.some(({ id }) => canPublish(store.get('network', id)))
+  const isServed = exposure.interfaces
+    .map(({ id }) => store.get('network', id))
+    .some((network) => network?.swarm === true && canPublish(network))
   if (isServed && !service?.ports.some(({ protocol }) => protocol === 'sctp')) return
   const cause = isServed ? 'SCTP' : 'them for internal networks and provider routers'
   throw BypassError.of(

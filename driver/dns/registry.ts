@@ -16,6 +16,7 @@ import type { Change, Draft, Reader, Store } from '../../topology/store/store.ts
 import { type Container, provenServiceOf, readListed, type Service } from '../container/record.ts'
 import type { ContainerRecords } from '../container/records.ts'
 import type { DockerContainer } from '../engine/docker.ts'
+import { vipNamesOf } from '../model/balance/label-pool.ts'
 import { balancedNetworks } from '../model/network/balancer.ts'
 import {
   correctMembers,
@@ -183,10 +184,11 @@ function listedFields(
   container: Named,
   names: readonly string[],
   stored: DockerName | undefined,
+  vipNames: readonly string[],
 ): Pick<DockerName, 'project' | 'otherNames'> {
   // The proof may be missing only because the agent has lost its records.
   if (container.unproven !== undefined) {
-    const { project, otherNames } = stored ?? {}
+    const { project, otherNames = vipNames.length > 0 ? [...vipNames] : undefined } = stored ?? {}
     return { ...(project && { project }), ...(otherNames && { otherNames }) }
   }
   const { name, project } = container.service ?? {}
@@ -194,6 +196,7 @@ function listedFields(
   const tasks = container.swarmService === undefined ? [] : shared
   const otherNames = namesToStore([
     ...(name === undefined || names.includes(name) ? [] : [name]),
+    ...vipNames.filter((vip) => vip !== name && !names.includes(vip)),
     ...tasks.map((alias) => tasksPrefix + alias),
   ])
   return { ...(project && { project }), ...(otherNames.length > 0 && { otherNames }) }
@@ -223,7 +226,9 @@ export function putKnownNames(
     if (networkNames.length > 0 && draft.get('dockerName', networkId) === undefined)
       putNames(draft, { id: networkId, host, names: networkNames })
     if (container === undefined || names.length === 0) continue
-    const listed = mayWriteFormat(draft, host) && listedFields(container, names, undefined)
+    const listed =
+      mayWriteFormat(draft, host) &&
+      listedFields(container, names, undefined, vipNamesOf(draft, id))
     const service = serviceField(draft, provenServiceOf(container))
     putNames(draft, { id, host, names, ...service, ...listed })
   }
@@ -251,7 +256,8 @@ export async function writeNames(
     const { takeovers, isRenamed, project, otherNames } = stored ?? {}
     const kept = { ...(takeovers && { takeovers }), ...(isRenamed && { isRenamed }) }
     const mayList = isCurrent || (project ?? otherNames) !== undefined
-    const fields = container && mayList && listedFields(container, names, stored)
+    const fields =
+      container && mayList && listedFields(container, names, stored, vipNamesOf(store, id))
     const value = { id, host: owner, names, ...serviceField(store, service), ...fields, ...kept }
     if (names.length > 0 && !isDeepStrictEqual(stored, value)) wanted.push(value)
   }

@@ -20,6 +20,14 @@ const actions = [
   'rename',
 ] as const
 
+/** The actions that change whether a container serves. Docker sends `health_status: STATUS` only for a change. */
+const conditionActions = ['kill', 'pause', 'unpause', 'health_status'] as const
+
+/** Returns whether an event tells only of a container's condition. */
+export function isOfCondition({ action }: DockerEvent): boolean {
+  return conditionActions.some((known) => action?.startsWith(known))
+}
+
 /** A change in Docker. The type `any` means that events may have been lost. */
 export interface DockerEvent {
   readonly type: (typeof types)[number] | 'any'
@@ -50,7 +58,8 @@ export async function subscribe(
   abortSignal: AbortSignal,
 ): Promise<void> {
   // A reload of the daemon's settings becomes an event of the type `any`.
-  const filters = { type: [...types, 'daemon' as const], event: [...actions, 'reload' as const] }
+  const event = [...actions, ...conditionActions, 'reload' as const]
+  const filters = { type: [...types, 'daemon' as const], event }
   const stream = await docker.getEvents({ filters, abortSignal })
   let partial = ''
   let hasEnded = false

@@ -100,8 +100,8 @@ export interface DockerContainer {
   readonly createdOn?: string
   /** The networks on which it has no endpoint now. Their ids are empty until the container has first joined them. */
   readonly unjoined?: readonly { readonly id: string; readonly name: string }[]
-  /** Present if the container has a health check that has not passed yet, or that fails. */
-  readonly isUnready?: true
+  /** Present if the container is paused, or has a health check that has not passed yet or that fails. */
+  readonly unready?: 'starting' | 'unhealthy' | 'paused'
   /** The container ports that Docker's built-in drivers publish, such as `80/tcp`. */
   readonly published?: readonly string[]
   readonly endpoints: readonly {
@@ -443,7 +443,7 @@ function describeContainer(container: Dockerode.ContainerInfo): DockerContainer 
     createdMs: Created * 1000,
     ...(HostConfig?.NetworkMode && { createdOn: HostConfig.NetworkMode }),
     ...(unjoined.length > 0 && { unjoined }),
-    ...(/\((health: starting|unhealthy)\)/.test(container.Status) && { isUnready: true }),
+    ...unreadyOf(container.Status),
     published: (Ports ?? []).flatMap((port) =>
       port.PublicPort ? `${port.PrivatePort}/${port.Type}` : [],
     ),
@@ -457,6 +457,12 @@ function describeContainer(container: Dockerode.ContainerInfo): DockerContainer 
       },
     ),
   }
+}
+
+function unreadyOf(status: string): Pick<DockerContainer, 'unready'> {
+  if (/\(Paused\)/.test(status)) return { unready: 'paused' }
+  if (/\(unhealthy\)/.test(status)) return { unready: 'unhealthy' }
+  return /\(health: starting\)/.test(status) ? { unready: 'starting' } : {}
 }
 
 /** Returns the container's name. The other names belong to links, such as `/web/db`. */

@@ -24,7 +24,7 @@ import {
   type DockerNetwork,
   isDriver,
 } from './docker.ts'
-import type { DockerEvent } from './docker-events.ts'
+import { type DockerEvent, isOfCondition } from './docker-events.ts'
 import { NameTable } from './names.ts'
 
 /** The intervals of the mirror. */
@@ -78,6 +78,7 @@ export class DockerMirror {
   readonly #scope: Scope
   readonly #dependencies: MirrorDependencies
   readonly #events = new Emitter<DockerEvent>()
+  readonly #conditions = new Emitter<DockerEvent>()
   readonly #updates = new Emitter<'containers' | 'networks' | 'name'>()
   readonly #table: NameTable
   readonly #streamLoop: Loop
@@ -193,6 +194,11 @@ export class DockerMirror {
     return this.#events
   }
 
+  /** The signals, pauses and health changes of containers. They cause no listing, because few containers need one. */
+  get conditions(): Source<DockerEvent> {
+    return this.#conditions
+  }
+
   /** Emits what has just been updated: the list of `containers` or `networks`, or the `name` and record of one. */
   get updates(): Source<'containers' | 'networks' | 'name'> {
     return this.#updates
@@ -291,7 +297,7 @@ export class DockerMirror {
     if (!this.isExpected()) return limits.absentMs
     let hasEnded = false
     const close = await this.client.subscribe({
-      handle: (event) => this.#events.emit(event),
+      handle: (event) => (isOfCondition(event) ? this.#conditions : this.#events).emit(event),
       ended: () => {
         hasEnded = true
         this.#hasStreamEnded = true

@@ -13,7 +13,10 @@ export interface CallContext extends DriverContext {
   readonly examiner: Pick<Examiner, 'noteOptions'>
   /** Rejects a Swarm task that must not start. */
   readonly checkTask: (task: Examined) => Promise<void>
-  readonly records: Pick<ContainerRecords, 'fixedMacs' | 'ofEndpoint' | 'isOfCompose' | 'projects'>
+  readonly records: Pick<
+    ContainerRecords,
+    'fixedMacs' | 'ofEndpoint' | 'isOfCompose' | 'originOf' | 'projects'
+  >
   readonly engineDns: Pick<EngineDns, 'given' | 'serversOf' | 'prepareCheck' | 'checkInternal'>
   readonly nameSync: Pick<NameSync, 'prepareNames'>
 }

@@ -15,6 +15,7 @@ import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import { atStrictest } from '../../topology/policy/stored.ts'
 import { cleanup } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
+import { admitMember, joinPool, type Membership } from '../balance/join.ts'
 import { addsFilters, applyDecision, decide, isApplied, repairOf } from '../container/decide.ts'
 import { BypassError, checkInterfaces } from '../container/exposure.ts'
 import type { Decision } from '../container/filters.ts'
@@ -68,7 +69,8 @@ export async function joinCall(context: CallContext, body: unknown): Promise<obj
     const filters = chooseFilters(context, { ...endpoint, sandbox }, network, owner)
     const others = owner.container ? decideOthers(context, { ...endpoint, sandbox }, owner) : []
     const link = linkOf(store, endpoint)
-    await attach(context, { endpoint, network, link, sandbox, others }, filters)
+    const membership = await admitMember(context, endpoint, owner)
+    await attach(context, { endpoint, network, link, sandbox, others, membership }, filters)
     if (owner.container !== undefined) {
       const repair = typeof filters === 'string' ? undefined : repairOf(owner, filters)
       if (repair !== undefined) context.report(repair)
@@ -170,6 +172,7 @@ interface Joining {
   readonly sandbox: string | undefined
   /** The container's other endpoints whose filters change with this one. */
   readonly others: readonly { readonly id: string; readonly decision: Decision }[]
+  readonly membership: Membership | undefined
 }
 
 /**
@@ -177,7 +180,7 @@ interface Joining {
  * missing. Rolls back the binding if a step fails.
  */
 async function attach(context: CallContext, joining: Joining, filters: JoinFilters): Promise<void> {
-  const { endpoint, network, link, sandbox, others } = joining
+  const { endpoint, network, link, sandbox, others, membership } = joining
   const { store, links } = context
   const isBound =
     endpoint.interface !== undefined &&
@@ -185,7 +188,7 @@ async function attach(context: CallContext, joining: Joining, filters: JoinFilte
     store.get('binding', endpoint.id) !== undefined
   const isUnchanged =
     typeof filters === 'string' ? filters === 'unchanged' : isApplied(store, endpoint, filters)
-  if (isBound && isUnchanged && others.length === 0 && endpoint.sandbox === sandbox)
+  if (isBound && isUnchanged && others.length === 0 && !membership && endpoint.sandbox === sandbox)
     return settle(context, store.revision)
   try {
     if (!isBound) createPair(links, link, endpoint.mac, network)
@@ -198,6 +201,7 @@ async function attach(context: CallContext, joining: Joining, filters: JoinFilte
         const other = draft.get('endpoint', id)
         if (other !== undefined) applyDecision(draft, context, other, decision)
       }
+      if (membership !== undefined) joinPool(draft, endpoint.id, membership)
       putKnownNames(draft, context, network)
       for (const { id } of [endpoint, ...others]) putNameScope(draft, context.records, id, true)
       bindEndpoint(draft, current(), link, sandbox)

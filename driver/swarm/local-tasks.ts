@@ -22,7 +22,7 @@ import { memberOf, poolId } from '../model/swarm/service.ts'
 export const limits = {
   /** The time that the managers get. It exceeds their polling interval, and the delay of Swarm's task states. */
   managerMs: 2_000,
-  /** The interval of listings while a task is not healthy yet. The mirror receives no events of health checks. */
+  /** The interval of listings while a task is not healthy yet. */
   healthMs: 1_000,
 } as const
 
@@ -107,7 +107,7 @@ export class LocalTasks {
 
 /** Returns the members that a container should be in the stored pools. */
 function membersOf(reader: Reader, container: DockerContainer): readonly PoolMember[] {
-  const { name, labels, endpoints, isUnready } = container
+  const { name, labels, endpoints, unready } = container
   const service = labels['com.docker.swarm.service.id'] ?? ''
   const id = labels['com.docker.swarm.task.id'] ?? ''
   // An image can set any label, but not the name of its container.
@@ -117,7 +117,7 @@ function membersOf(reader: Reader, container: DockerContainer): readonly PoolMem
     const endpoint = reader.get('endpoint', endpointId)
     if (pool === undefined || endpoint === undefined) return []
     const addresses = addressesOfEndpoint(endpoint).map((address) => ({ network, address }))
-    const task = { id, running: !isUnready, ending: false, addresses }
+    const task = { id, running: !unready, ending: false, addresses }
     // Without the address on its port, the member would never count as activated.
     return memberOf(task, pool.id, network).filter(
       (member) => endpointOfMember(reader, member)?.id === endpointId,

@@ -198,6 +198,7 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
       fixedMacs: new Set(),
       ofEndpoint: () => undefined,
       isOfCompose: () => undefined,
+      originOf: () => undefined,
       projects: new Projects({ present: () => [], onChange() {}, warn() {} }),
     },
     engineDns: {

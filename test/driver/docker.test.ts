@@ -289,13 +289,13 @@ test('a manager that is not the leader reads the services, and a worker does not
 })
 
 test('a listing shows the containers whose health check does not pass', async (t) => {
-  const states = ['', ' (healthy)', ' (health: starting)', ' (unhealthy)']
+  const states = ['', ' (healthy)', ' (health: starting)', ' (unhealthy)', ' (Paused)']
   const listed = states.map((state) => ({ Id: 'c', Status: `Up 2 seconds${state}` }))
   const path = await startDocker(t, (_, response) => response.end(JSON.stringify(listed)))
   const containers = await openDocker(path).containers()
   t.deepEqual(
-    containers.map(({ isUnready = false }) => isUnready),
-    [false, false, true, true],
+    containers.map(({ unready }) => unready),
+    [undefined, undefined, 'starting', 'unhealthy', 'paused'],
   )
 })
 

@@ -344,7 +344,7 @@ test('a worker adds and removes its task if no manager does', async (t) => {
 test('a worker activates its task only once it is healthy', async (t) => {
   const starting = task(taskId, 2, { running: false })
   const { fake, container, membersAfter } = await startWorker(t, starting)
-  fake.containers = [{ ...container, isUnready: true }]
+  fake.containers = [{ ...container, unready: 'starting' }]
   t.deepEqual(await membersAfter(), ['10.110.0.2 inactive'])
   fake.containers = [container]
   t.deepEqual(await membersAfter(), ['10.110.0.2 active'])

@@ -30,7 +30,15 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   ],
   'simulator/': ['table explain', 'state', 'device', 'walk', 'chain', '*', 'compile'],
   'forwarder/': ['flow sync', '*'],
-  'driver/': ['*', 'container', 'dns', 'plugin', 'swarm cni', 'reconcile', 'driver.ts sockets.ts'],
+  'driver/': [
+    '*',
+    'container',
+    'balance dns',
+    'plugin',
+    'swarm cni',
+    'reconcile',
+    'driver.ts sockets.ts',
+  ],
   'cli/': ['*', 'midonet'],
 }
 

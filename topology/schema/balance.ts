@@ -55,6 +55,8 @@ export const poolMemberSchema = z.strictObject({
   status: z.enum(['active', 'inactive']).optional(),
   /** The name of the container or service that the member follows. `address` is then the last one that it had. */
   container: hostNameSchema.optional(),
+  /** Present if `container` is a service of this project. */
+  project: hostNameSchema.optional(),
   /** The member whose service has this one's container as a further replica. */
   copyOf: idSchema.optional(),
   /** The endpoint of the member's container. The agents write it and the next two fields. */

@@ -1,5 +1,5 @@
 /** The refusal of values that a running agent of the latest release cannot read (host-format.ts). */
-import { policyOptionNames } from '../../names/option-names.ts'
+import { policyOptionNames, vipLabels } from '../../names/option-names.ts'
 import { TopologyError } from '../error.ts'
 import { oldestPeer, outdatedHosts } from '../host-format.ts'
 import type { Endpoint, Network } from '../model.ts'
@@ -34,6 +34,13 @@ function findNewValue({ kind, id, value, before }: Change): NewValue | undefined
     return { what: `endpoint ${id} has a new kind of egress list`, instead: 'stop its container' }
   if (kind === 'endpoint') return findProject(listedBy(value), listedBy(before))
   if (kind === 'network') return findProject(defaultsOf(value), defaultsOf(before))
+  if (kind === 'balancerPool' && value?.label && !before?.label)
+    return { what: `the label ${vipLabels.name} needs a new kind of pool`, instead: 'remove it' }
+  if (kind === 'poolMember' && value?.container && !before?.container)
+    return {
+      what: `the member follows container ${value.container}`,
+      instead: `until then write address ${value.address}`,
+    }
   if (kind !== 'policyList') return undefined
   const entry = value?.entries.find(
     (text) => earlierSpelling(text) !== text && !before?.entries.includes(text),

@@ -16,6 +16,7 @@ import type { Draft, Reader } from '../../../topology/store/store.ts'
 import { bindPort } from '../../../topology/tunnel.ts'
 import { addressId } from '../../../topology/validate/pool.ts'
 import { DriverError } from '../../error.ts'
+import { leavePools } from '../balance/label-pool.ts'
 import { checkNeutronAddress } from '../network/neutron-network.ts'
 import { subnetOf } from '../network/subnet.ts'
 import { checkPolicy, type PolicySources, resolvePolicy } from '../policy/effective.ts'
@@ -278,6 +279,7 @@ export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
   if (endpoint === undefined) return []
   const port = draft.get('port', id)
   leavePeerGroups(draft, endpoint)
+  leavePools(draft, id)
   draft.delete('endpoint', id)
   draft.delete('dockerName', id)
   releaseDevice(draft, { kind: 'port', id })

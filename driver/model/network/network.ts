@@ -9,9 +9,10 @@
  * router for a Neutron network.
  */
 
+import { isDeepStrictEqual } from 'node:util'
 import { parseCidr } from '../../../packet/address.ts'
 import { contains6, parseCidr6 } from '../../../packet/address6.ts'
-import { routerEndOf } from '../../../topology/generated.ts'
+import { isOfSwarm, routerEndOf } from '../../../topology/generated.ts'
 import { hostOnlySubnets } from '../../../topology/host-access.ts'
 import type { Bridge, Endpoint, Network, Router, RouterPort } from '../../../topology/model.ts'
 import { namedVipsOn } from '../../../topology/named-vip.ts'
@@ -20,11 +21,13 @@ import { byName, referrers } from '../../../topology/referrers.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
 import { clusterMtu } from '../../../topology/tunnel.ts'
 import { DriverError } from '../../error.ts'
+import { deleteServicePool } from '../balance/service-pool.ts'
 import { bypassesGroups, deleteEndpoint } from '../endpoint/endpoint.ts'
 import { checkRates, readRates } from '../endpoint/rate.ts'
 import { mtuRange } from '../options/docker-option.ts'
 import type { NetworkOptions } from '../options/options.ts'
 import { putVipNames } from '../policy/peers.ts'
+import { renewLists } from '../policy/policy.ts'
 import { bridgeOfLink, clearIdleLinks, findIdleLinks, putLink } from './gateway-link.ts'
 import { syncIsolation } from './icc.ts'
 import { checkNeutronNetwork, isNeutronBridge } from './neutron-network.ts'
@@ -197,7 +200,7 @@ function findRouter(
   const all = [...plan.subnets, ...plan.subnets6]
   const hasGateway = all.some(({ gateway }) => gateway !== undefined)
   if (name === undefined) {
-    // An internal network needs a router only for the VIPs of Swarm services, or for access from the host.
+    // An internal network needs a router only for VIPs, or for access from the host.
     const hasHostAccess = hostOnlySubnets({ ...plan, options: plan.options.given }).length > 0
     if (!hasGateway || (plan.options.internal && plan.swarm !== true && !hasHostAccess))
       return undefined
@@ -217,6 +220,24 @@ function findRouter(
   return { device, owned: users.some((network) => network.ownsRouter === true) }
 }
 
+/** Returns a network with a router, which an internal one gets for its first VIP. Undefined if it can have none. */
+export function withRouter(draft: Draft, network: Network): Network | undefined {
+  if (network.router !== undefined) return network
+  const { id: router, bridge, subnets } = network
+  if (isNeutronBridge(draft, bridge) || !subnets.some(({ gateway }) => gateway)) return undefined
+  const link = { router, ownsRouter: true, routerPort: routerEndOf(router) }
+  draft.put('router', { id: router, adminUp: true })
+  putLink(draft, { ...network, ...link })
+  for (const other of referrers(draft, 'network', 'bridge', bridge)) {
+    if (other.router !== undefined || !isDeepStrictEqual(other.subnets, subnets)) continue
+    draft.put('network', { ...other, ...link })
+    // The groups of names that have a network belong to the router.
+    renewLists(draft, referrers(draft, 'endpoint', 'network', other.id))
+  }
+  syncIsolation(draft, bridge)
+  return { ...network, ...link }
+}
+
 /** Deletes a network with its endpoints and the devices that it owns. Returns the links that are now unused. */
 export function deleteNetwork(draft: Draft, id: string): readonly string[] {
   const network = draft.get('network', id)
@@ -224,8 +245,11 @@ export function deleteNetwork(draft: Draft, id: string): readonly string[] {
   const links = referrers(draft, 'endpoint', 'network', id).flatMap((endpoint) =>
     deleteEndpoint(draft, endpoint.id),
   )
-  // A service's pool can outlive its network, which determines the groups of its names.
-  for (const vip of namedVipsOn(draft, network)) putVipNames(draft, vip, undefined)
+  const isLast = referrers(draft, 'network', 'bridge', network.bridge).length === 1
+  // A Swarm's pool can outlive its network, which determines the groups of its names.
+  for (const vip of namedVipsOn(draft, network))
+    if (isOfSwarm(vip.pool)) putVipNames(draft, vip, undefined)
+    else if (isLast) deleteServicePool(draft, vip.pool)
   draft.delete('network', id)
   removeDevices(draft, network)
   draft.delete('dockerName', id)

@@ -1,7 +1,7 @@
 /**
  * The address groups of the container names in network policies. A group exists while a list names it. It is updated
  * in the transaction that stores a container's names or deletes its endpoint, so a reused address inherits nothing.
- * The group of a Swarm service's name also has its VIP, which is what the name resolves to.
+ * The group of a service's name also has its VIP, which is what the name resolves to.
  */
 
 import { completeGroup, updateMembers } from '../../../topology/address-group.ts'
@@ -75,6 +75,8 @@ export function putNames(draft: Draft, value: DockerName): void {
   const endpoints = own === undefined ? referrers(draft, 'endpoint', 'network', value.id) : [own]
   const before = endpoints.map((endpoint) => groupsOf(draft, endpoint))
   draft.put('dockerName', value)
+  const network = draft.get('network', value.id)
+  for (const vip of network ? namedVipsOn(draft, network) : []) putVipNames(draft, undefined, vip)
   for (const [at, endpoint] of endpoints.entries()) {
     const now = groupsOf(draft, endpoint)
     const addresses = addressesOfEndpoint(endpoint)

@@ -1,35 +1,27 @@
 /**
  * Swarm services in the topology. Docker assigns a service a VIP on each of its networks (`--endpoint-mode
  * vip`) and resolves the service name to it, but balances it only for its overlay driver. On MidoNet
- * networks, the router does:
- *
- *   router ── loadBalancer `swarm:<router>` ── vip, TCP and UDP, all ports
- *                                └── balancerPool `swarm:<service>:<network>` ── a member a task
+ * networks, the router does (topology/named-vip.ts).
  *
  * A task receives connections while Docker reports it as running, which implies healthy if it has a health
  * check. A task that is shutting down keeps its connections. Ports in ingress mode are published through the
  * VIP on all hosts, on the network through which the tasks reply.
  */
-import { deleteCascading, partsOf } from '../../../topology/cascade.ts'
 import { isOfSwarm, swarmPrefix } from '../../../topology/generated.ts'
-import type { Kind, Network, ObjectOf } from '../../../topology/model.ts'
-import { namedVipOf, vipId } from '../../../topology/named-vip.ts'
-import { hostNameSchema } from '../../../topology/schema/field.ts'
+import type { Network, ObjectOf } from '../../../topology/model.ts'
+import { referrers } from '../../../topology/referrers.ts'
 import type { Draft, Reader } from '../../../topology/store/store.ts'
 import type { DockerService, DockerTask } from '../../engine/docker-swarm.ts'
-import { putVipNames } from '../policy/peers.ts'
+import {
+  canPublish,
+  deleteServicePool,
+  putChanged,
+  putServicePool,
+  wouldWrite,
+} from '../balance/service-pool.ts'
 
-const protocols = ['tcp', 'udp'] as const
-
-/** Size limits of a service. */
-export const limits = {
-  /** The maximum number of pool members. */
-  tasks: 4096,
-  /** The maximum number of published ports for each protocol. */
-  ports: 256,
-  /** The maximum number of names by which policies can refer to a VIP. */
-  names: 32,
-} as const
+/** The maximum number of a service's pool members. */
+export const limits = { tasks: 4096 } as const
 
 /** Returns the id of a service's pool on a network. */
 export function poolId(service: string, network: string): string {
@@ -84,24 +76,7 @@ export function needsServices(
   services: readonly DockerService[],
   kept: Kept = nothing,
 ): boolean {
-  let needed = false
-  const write = () => {
-    needed = true
-  }
-  planServices(
-    {
-      get: (kind, id) => reader.get(kind, id),
-      list: (kind) => reader.list(kind),
-      put: write,
-      delete: write,
-      isClaimed: () => false,
-      holders: (mark) => reader.holders(mark),
-      recordsWith: () => [],
-    },
-    services,
-    kept,
-  )
-  return needed
+  return wouldWrite(reader, (draft) => planServices(draft, services, kept))
 }
 
 /** The ids of services and tasks that are missing from the listing but may still exist. */
@@ -127,14 +102,8 @@ export function planServices(
       if (vip.address.includes(':')) continue
       pools.add(putService(draft, network, { ...service, address: vip.address }, kept))
     }
-  for (const { id } of draft.list('balancerPool')) {
-    if (!isOfSwarm(id) || pools.has(id) || kept.has(idOf(id))) continue
-    putVipNames(draft, namedVipOf(draft, id), undefined)
-    deleteCascading(draft, 'balancerPool', id)
-  }
-  for (const { id } of draft.list('loadBalancer'))
-    if (isOfSwarm(id) && partsOf(draft, 'loadBalancer', id).length === 0)
-      draft.delete('loadBalancer', id)
+  for (const { id } of draft.list('balancerPool'))
+    if (isOfSwarm(id) && !pools.has(id) && !kept.has(idOf(id))) deleteServicePool(draft, id)
 }
 
 /** Clears the freed mark. Docker never frees a network that has a service, so the mark was wrong. */
@@ -151,54 +120,23 @@ function putService(
   service: DockerService & { readonly address: string },
   kept: Kept,
 ): string {
-  const { address } = service
+  const { name, address, aliases = [] } = service
   const pool = poolId(service.id, network.id)
-  const before = namedVipOf(draft, pool)
-  const names = namesOf(service, network.id)
-  const loadBalancer = balancerOf(draft, network.router ?? '')
-  const ports = publishes(draft, network, service) ? service.ports : []
-  put(draft, 'balancerPool', {
+  putServicePool(draft, {
     id: pool,
-    loadBalancer,
-    adminUp: true,
-    ...(names.length > 0 && { peerNames: names }),
+    router: network.router ?? '',
+    address,
+    names: [name, ...aliases.flatMap((alias) => (alias.network === network.id ? alias.name : []))],
+    ports: publishes(draft, network, service) ? service.ports : [],
   })
-  for (const protocol of protocols) {
-    const published = ports
-      .filter((port) => port.protocol === protocol)
-      .slice(0, limits.ports)
-      .map(({ hostPort, port }) => ({ hostPort, port }))
-    put(draft, 'vip', {
-      id: vipId(pool, protocol),
-      loadBalancer,
-      pool,
-      address,
-      protocol,
-      port: 0,
-      persistence: 'none',
-      ...(published.length > 0 && { published }),
-      adminUp: true,
-    })
-  }
-  putVipNames(draft, before, namedVipOf(draft, pool))
   const members = service.tasks
     .slice(0, limits.tasks)
     .flatMap((task) => memberOf(task, pool, network.id))
-  for (const member of members) put(draft, 'poolMember', member)
+  for (const member of members) putChanged(draft, 'poolMember', member)
   const known = new Set(members.map(({ id }) => id))
-  for (const { id, pool: of } of draft.list('poolMember'))
-    if (of === pool && !known.has(id) && !kept.has(idOf(id))) draft.delete('poolMember', id)
+  for (const { id } of referrers(draft, 'poolMember', 'balancerPool', pool))
+    if (!known.has(id) && !kept.has(idOf(id))) draft.delete('poolMember', id)
   return pool
-}
-
-function namesOf({ name, aliases = [] }: DockerService, network: string): string[] {
-  const names = [
-    name,
-    ...aliases.filter((alias) => alias.network === network).map((alias) => alias.name),
-  ]
-  return [...new Set(names)]
-    .filter((name) => hostNameSchema.safeParse(name).success)
-    .slice(0, limits.names)
 }
 
 /**
@@ -206,29 +144,10 @@ function namesOf({ name, aliases = [] }: DockerService, network: string): string
  * hosts.
  */
 function publishes(reader: Reader, network: Network, { virtualIps }: DockerService): boolean {
-  return (
-    virtualIps.find((vip) => canPublish(reader.get('network', vip.network)))?.network === network.id
-  )
-}
-
-/** Returns whether MidoNet can serve the published ports of a service through a network. */
-export function canPublish(network: Network | undefined): boolean {
-  return (
-    network?.swarm === true &&
-    network.router !== undefined &&
-    network.provider === undefined &&
-    !network.internal &&
-    network.gatewayMode === 'virtual'
-  )
-}
-
-/** Returns the router's only load balancer, which may be the operator's. Creates it if it does not exist. */
-function balancerOf(draft: Draft, router: string): string {
-  const found = draft.list('loadBalancer').find((balancer) => balancer.router === router)
-  if (found !== undefined) return found.id
-  const id = `${swarmPrefix}${router}`
-  draft.put('loadBalancer', { id, router, adminUp: true })
-  return id
+  const first = virtualIps
+    .map((vip) => reader.get('network', vip.network))
+    .find((one) => one?.swarm === true && canPublish(one))
+  return first?.id === network.id
 }
 
 /** Returns the member for a task, or none if the task has no IPv4 address on the network. */
@@ -250,18 +169,4 @@ export function memberOf(
       status: task.running ? 'active' : 'inactive',
     },
   ]
-}
-
-function put<K extends Kind>(draft: Draft, kind: K, value: ObjectOf<K>): void {
-  const existing = draft.get(kind, value.id)
-  if (JSON.stringify(sorted(existing)) !== JSON.stringify(sorted(value))) draft.put(kind, value)
-}
-
-function sorted(value: object | undefined): readonly unknown[] {
-  return Object.entries(value ?? {}).sort(([a], [b]) => (a < b ? -1 : 1))
-}
-
-/** Deletes the load balancer that was created for a router's services. An operator's load balancer is left alone. */
-export function removeServices(draft: Draft, router: string): void {
-  deleteCascading(draft, 'loadBalancer', `${swarmPrefix}${router}`)
 }

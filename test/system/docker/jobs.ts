@@ -8,6 +8,7 @@ const filesOf = (...names: string[]) => names.map((name) => `system/docker/${nam
 const bundle = (...names: string[]) => ({ files: filesOf(...names), isBundled: true })
 
 export const jobs: readonly Job[] = [
+  { files: ['system/docker/vip-label'], shards: ['features'] },
   { ...bundle('docker', 'observe'), shards: ['default'] },
   { ...bundle('life-cycle', 'compose', 'publish'), shards: ['features'] },
   {
