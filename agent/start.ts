@@ -42,7 +42,7 @@ import type { Source } from '../runtime/trigger.ts'
 import { DeletionGuard } from '../topology/deletion-guard.ts'
 import { HostQueries } from '../topology/host-queries.ts'
 import { Liveness } from '../topology/liveness.ts'
-import type { Revision, Store } from '../topology/store/store.ts'
+import type { Revision } from '../topology/store/store.ts'
 import { errorMessage, reportedElsewhere } from '../values/error.ts'
 import { FeatureList } from './feature-list.ts'
 import { startFeatures } from './features.ts'
@@ -148,7 +148,7 @@ async function startSecondPhase(
     checkMs: timers.gatewayCheck,
     ...platform.firewall,
   })
-  const forwarding = superviseWorker(scope, dependencies, { store, hostId, isEncryptedOnly })
+  const forwarding = superviseWorker(scope, dependencies, shared, isEncryptedOnly)
   announceBalancing(scope, store, hostId, () => forwarding.balances)
   const features = new FeatureList<StatusSections>(scope)
   const settled = async (revision: Revision) => {
@@ -210,7 +210,8 @@ async function registerHost(
 function superviseWorker(
   scope: Scope,
   { settings, timers, platform }: AgentDependencies,
-  { store, hostId, isEncryptedOnly }: { store: Store; hostId: string; isEncryptedOnly: boolean },
+  { store, hostId, liveness }: Pick<Core, 'store' | 'hostId' | 'liveness'>,
+  isEncryptedOnly: boolean,
 ): WorkerSupervisor {
   const { connectionLimit, datapath, stateDir } = settings
   const capacity = capacityOf()
@@ -221,6 +222,7 @@ function superviseWorker(
   } = settings
   return new WorkerSupervisor(scope, {
     store,
+    liveness,
     startThread: platform.startThread,
     settings: {
       flowLimit,

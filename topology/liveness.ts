@@ -16,7 +16,7 @@ const limits = { restMs: 3_000, concurrency: 64 } as const
 /** Resolves with whether the kernel at an address responds within a few seconds. */
 export type ProbeKernel = (address: string, signal: AbortSignal) => Promise<boolean>
 
-/** What the users of names need to know about hosts. */
+/** What names and pools need to know about hosts. */
 export type DeadHosts = Pick<Liveness, 'isDead' | 'changes'>
 
 /** The view of one host. */
@@ -27,6 +27,8 @@ export class Liveness {
   readonly #store: Store
   readonly #probe: ProbeKernel
   readonly #dead: Set<string>
+  /** The hosts that count as dead since the start, and whose first probe has not ended. */
+  readonly #presumed: Set<string>
 
   constructor(scope: Scope, store: Store, hostId: string, probe: ProbeKernel) {
     this.#scope = scope
@@ -38,6 +40,7 @@ export class Liveness {
         .flatMap(({ id }) => (id === hostId || store.get('hostAlive', id) ? [] : id))
     // A live kernel corrects this at once, whereas a dead one would get its names back for seconds.
     this.#dead = new Set(withoutLease())
+    this.#presumed = new Set(this.#dead)
     const forgetReturned = () => {
       const suspects = withoutLease()
       for (const host of this.#dead) if (!suspects.includes(host)) this.#set(host, false)
@@ -63,17 +66,26 @@ export class Liveness {
   /** Returns whether a host's lease has expired and its kernel has not answered the last probe. */
   readonly isDead = (host: string): boolean => this.#dead.has(host)
 
+  /** Returns whether `isDead` is only an assumption of a starting agent. That ends within a few seconds. */
+  readonly isPresumedDead = (host: string): boolean => this.#presumed.has(host)
+
   /** Probes a host's kernel at the ends of its tunnels. Rejects if this host cannot send a probe. */
   async responds(host: string): Promise<boolean> {
     const { signal } = this.#scope
     const ends = referrers(this.#store, 'zoneMember', 'host', host)
-    const results = await Promise.all(ends.map(({ address }) => this.#probe(address, signal)))
+    const results = await Promise.all(
+      ends.map(({ address }) => this.#probe(address, signal)),
+    ).catch((error: unknown) => {
+      if (this.#presumed.has(host)) this.#set(host, false)
+      throw error
+    })
     const responds = results.includes(true)
     if (!signal.aborted) this.#set(host, !responds && !this.#store.get('hostAlive', host))
     return responds
   }
 
   #set(host: string, isDead: boolean): void {
+    this.#presumed.delete(host)
     if (isDead === this.#dead.has(host)) return
     if (isDead) this.#dead.add(host)
     else this.#dead.delete(host)

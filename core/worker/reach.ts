@@ -5,9 +5,12 @@
  * The part grows from the objects of this host along references, in both directions. It does not grow from a shared
  * object, such as a host or a chain, to its other users.
  *
- * The worker gets a device that depends on an unreadable object in the state down (topology/unreadable.ts).
+ * The worker gets a device that depends on an unreadable object in the state down (topology/unreadable.ts), and a
+ * pool member on a dead host as inactive.
  */
+import type { DeadHosts } from '../../topology/liveness.ts'
 import type { Kind } from '../../topology/model.ts'
+import { conditionOfMember } from '../../topology/pool-member.ts'
 import { type Reference, referenceMark, referencesOf } from '../../topology/references.ts'
 import type { Change, Entry, Reader } from '../../topology/store/store.ts'
 import { ClosedDevices } from '../../topology/unreadable.ts'
@@ -61,10 +64,14 @@ export class Reach {
   readonly #host: string
   #known = new Map<Kind, Set<string>>()
   #closed: ClosedDevices
+  readonly #isDead: DeadHosts['isDead']
+  /** The ids of the pool members on dead hosts. */
+  #lost: ReadonlySet<string> = new Set()
   /** Whether the worker may have objects that it does not need any more. */
   mayShrink = false
 
-  constructor(reader: Reader, host: string) {
+  constructor(reader: Reader, host: string, isDead: DeadHosts['isDead'] = () => false) {
+    this.#isDead = isDead
     this.#reader = reader
     this.#host = host
     this.#closed = new ClosedDevices(reader)
@@ -74,6 +81,7 @@ export class Reach {
   restart(): readonly Change[] {
     this.#known = new Map()
     this.#closed = new ClosedDevices(this.#reader)
+    this.#lost = this.#findLost()
     this.mayShrink = false
     const added: Change[] = []
     for (const kind of kindsForwarded)
@@ -89,7 +97,7 @@ export class Reach {
     return this.#close(added)
   }
 
-  /** Follows a commit, which the reader already has. */
+  /** Follows a commit, which the reader already has, and the death or the return of a host. */
   follow(changes: readonly Change[]): readonly Change[] {
     const forwarded = changes.filter(({ kind }) => kindsForwarded.has(kind))
     forwarded.push(...this.#switched(forwarded))
@@ -130,13 +138,20 @@ export class Reach {
     return changes
   }
 
-  /** Returns a change for each further device that a commit has closed or opened. */
+  /** Returns a change for each further device that has been closed or opened, and each member lost or regained. */
   #switched(changes: readonly Change[]): readonly Change[] {
     const before = this.#closed
     const closed = new ClosedDevices(this.#reader)
     this.#closed = closed
-    return [...before.all, ...closed.all]
-      .filter(({ kind, id }) => before.has(kind, id) !== closed.has(kind, id))
+    const wasLost = this.#lost
+    this.#lost = this.#findLost()
+    const members = [...wasLost, ...this.#lost]
+      .filter((id) => wasLost.has(id) !== this.#lost.has(id))
+      .map((id) => ({ kind: 'poolMember', id }) as const)
+    const devices = [...before.all, ...closed.all].filter(
+      ({ kind, id }) => before.has(kind, id) !== closed.has(kind, id),
+    )
+    return [...devices, ...members]
       .filter(({ kind, id }) => !changes.some((change) => change.kind === kind && change.id === id))
       .flatMap(({ kind, id }) => {
         const value = this.#reader.get(kind, id)
@@ -144,8 +159,20 @@ export class Reach {
       })
   }
 
+  #findLost(): ReadonlySet<string> {
+    const reader = this.#reader
+    const hasDead = reader.list('host').some(({ id }) => this.#isDead(id))
+    return new Set(
+      (hasDead ? reader.list('poolMember') : [])
+        .filter((member) => conditionOfMember(reader, member, this.#isDead) === 'host-down')
+        .map(({ id }) => id),
+    )
+  }
+
   #close(changes: readonly Change[]): readonly Change[] {
-    return changes.map((change) => {
+    return changes.map((change): Change => {
+      if (change.kind === 'poolMember' && change.value && this.#lost.has(change.id))
+        return { ...change, value: { ...change.value, status: 'inactive' } }
       const value = change.value && this.#closed.apply(change.kind, change.value)
       return value === change.value ? change : ({ ...change, value } as Change)
     })

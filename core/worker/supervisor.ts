@@ -15,6 +15,8 @@ import { idle, type Loop } from '../../runtime/loop.ts'
 import { Progress } from '../../runtime/progress.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { orAfter } from '../../runtime/wait.ts'
+import type { Liveness } from '../../topology/liveness.ts'
+import { hostOfMember } from '../../topology/pool-member.ts'
 import {
   type Change,
   type ChangeBatch,
@@ -51,6 +53,8 @@ export const limits = {
   /** The initial and the maximum delay before a restart. The delay doubles after each failure. */
   restartMs: 100,
   restartMsMax: 5_000,
+  /** The interval at which the first worker's start checks whether the hosts of pool members have been probed. */
+  probedMs: 20,
   /** V8 shrinks a young generation from the event loop, which the worker never runs. The default is 48. */
   youngGenerationMb: 6,
   /** The time for which the worker keeps devices that have become unreachable. A network is often used again soon. */
@@ -82,6 +86,7 @@ export function startWorkerThread(workerData: WorkerData): WorkerThread {
 /** The dependencies of the supervisor. */
 export interface SupervisorDependencies {
   readonly store: Store
+  readonly liveness: Pick<Liveness, 'isDead' | 'isPresumedDead' | 'changes'>
   readonly settings: WorkerSettings
   readonly startThread: typeof startWorkerThread
 }
@@ -145,7 +150,7 @@ export class WorkerSupervisor {
 
   /** Prepares the supervision. The worker runs only after `start`. */
   constructor(scope: Scope, dependencies: SupervisorDependencies) {
-    const { store, settings } = dependencies
+    const { store, settings, liveness } = dependencies
     this.#scope = scope
     this.#dependencies = dependencies
     this.#sent = store.revision
@@ -164,9 +169,9 @@ export class WorkerSupervisor {
       hasCooldown: false,
       retry: { firstMs: limits.restartMs, mostMs: limits.restartMsMax },
       problem: (reason) => ({ code: 'forwarding-stopped', reason }),
-      pass: () => this.#ensureWorker(),
+      pass: () => (this.#awaitsProbes() ? limits.probedMs : this.#ensureWorker()),
     })
-    this.#reach = new Reach(store, settings.hostId)
+    this.#reach = new Reach(store, settings.hostId, liveness.isDead)
     this.#shrinking = scope.loop({
       name: 'forwarding-reach',
       firstMs: idle,
@@ -182,12 +187,19 @@ export class WorkerSupervisor {
       firstMs: idle,
       pass: () => this.#send(this.#reach.follow(this.#grace.end())),
     })
+    // A new worker receives the whole topology.
+    const resync = async () => void (await this.#worker?.terminate())
     scope.watch({
       name: 'forwarding-changes',
       source: store,
       handle: (batch) => this.#follow(batch),
-      // A new worker receives the whole topology.
-      resync: async () => void (await this.#worker?.terminate()),
+      resync,
+    })
+    scope.watch({
+      name: 'forwarding-hosts',
+      source: liveness.changes,
+      handle: () => this.#send(this.#reach.follow([])),
+      resync,
     })
     scope.onClose(() => this.#close())
   }
@@ -326,8 +338,16 @@ export class WorkerSupervisor {
     this.#progress.close(stopping())
   }
 
+  /** A wrong guess would reset the connections of live members, or revive dead ones. The kernel keeps its pools. */
+  #awaitsProbes(): boolean {
+    const { store, liveness } = this.#dependencies
+    return store
+      .list('poolMember')
+      .some((member) => liveness.isPresumedDead(hostOfMember(store, member) ?? ''))
+  }
+
   /** Starts a worker if there is none, and waits until it has opened the datapath. @throws ForwardingError */
-  async #ensureWorker(): Promise<void> {
+  async #ensureWorker(): Promise<undefined> {
     if (this.#state !== 'running' || this.#worker !== undefined) return
     const { store, settings, startThread } = this.#dependencies
     const dns = this.#dns()

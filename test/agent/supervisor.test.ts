@@ -5,6 +5,7 @@ import test, { type ExecutionContext } from 'ava'
 import { AppliedMark } from '../../core/worker/applied-mark.ts'
 import { limits, WorkerSupervisor } from '../../core/worker/supervisor.ts'
 import type { WorkerData, WorkerRequest, WorkerSettings } from '../../core/worker/worker.ts'
+import { Liveness } from '../../topology/liveness.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { leaseGraceMs } from '../../topology/store/store.ts'
 import { scopeOf } from '../runtime/scope.ts'
@@ -17,6 +18,8 @@ class ScriptedWorker extends EventEmitter {
   /** The changes of all batches, with a minus sign for a deletion. */
   readonly received: string[] = []
   readonly #mark: AppliedMark
+  /** The status of each pool member. */
+  readonly members: Record<string, string> = {}
 
   constructor({ mark }: WorkerData) {
     super()
@@ -33,6 +36,8 @@ class ScriptedWorker extends EventEmitter {
   }
 
   postMessage(request: WorkerRequest): void {
+    for (const { kind, id, value } of 'batch' in request ? request.batch.changes : [])
+      if (kind === 'poolMember') this.members[id] = value?.status ?? 'active'
     if (request.kind === 'close') queueMicrotask(() => this.emit('exit'))
     if (request.kind === 'batch')
       for (const { kind, id, value } of request.batch.changes)
@@ -53,6 +58,7 @@ test('only a running worker that has applied the store counts as forwarding', as
   const workers: ScriptedWorker[] = []
   const supervisor = new WorkerSupervisor(scope, {
     store,
+    liveness: new Liveness(scope, store, 'h1', async () => true),
     settings: { hostId: 'h1' } as WorkerSettings,
     startThread(data) {
       const worker = new ScriptedWorker(data)
@@ -97,7 +103,8 @@ async function startWithPeers(t: ExecutionContext) {
     return workers[0] as ScriptedWorker
   }
   const settings = { hostId: 'h1' } as WorkerSettings
-  new WorkerSupervisor(scope, { store, settings, startThread }).start()
+  const liveness = new Liveness(scope, store, 'h1', async () => true)
+  new WorkerSupervisor(scope, { store, liveness, settings, startThread }).start()
   await clock.advance(0)
   const worker = workers[0] as ScriptedWorker
   worker.openDatapath()
@@ -143,6 +150,7 @@ test('only the start and the stop of the agent allow an address without the work
   const workers: ScriptedWorker[] = []
   const supervisor = new WorkerSupervisor(scope, {
     store,
+    liveness: new Liveness(scope, store, 'h1', async () => true),
     settings: { hostId: 'h1' } as WorkerSettings,
     startThread: (data) => workers[workers.push(new ScriptedWorker(data)) - 1] as ScriptedWorker,
   })
@@ -159,4 +167,91 @@ test('only the start and the stop of the agent allow an address without the work
   await t.throwsAsync(supervisor.openResolved([]), { code: 'STOPPED' })
   await scope.close()
   await t.notThrowsAsync(supervisor.openResolved([]))
+})
+
+/** Starts an agent while h2 and h3 have no lease. Each has a member, and `probes` ends the probe of its kernel. */
+async function startWithMembers(t: ExecutionContext) {
+  const clock = new VirtualClock()
+  const scope = scopeOf(t, { clock })
+  const store = await openMemoryStore()
+  scope.onClose(() => store.close())
+  await store.transact((draft) => {
+    const adminUp = true
+    draft.put('tunnelZone', { id: 'zone', encapsulation: 'vxlan' })
+    draft.put('router', { id: 'r', adminUp })
+    draft.put('loadBalancer', { id: 'lb', router: 'r', adminUp })
+    draft.put('balancerPool', { id: 'web', loadBalancer: 'lb', adminUp })
+    draft.put('bridge', { id: 'b', adminUp })
+    draft.put('port', { id: 'b-r', kind: 'bridge', bridge: 'b', peer: 'r-b', adminUp })
+    const link = { mac: '02:00:00:00:00:01', addresses: ['10.1.0.1/24'], peer: 'b-r' }
+    draft.put('port', { id: 'r-b', kind: 'router', router: 'r', ...link, adminUp })
+    for (const n of [1, 2, 3]) {
+      const [host, id, address] = [`h${n}`, `m${n}`, `10.1.0.1${n}`]
+      draft.put('host', { id: host, name: host })
+      draft.put('zoneMember', { id: `zone_${host}`, zone: 'zone', host, address: `192.0.2.${n}` })
+      draft.put('port', { id, kind: 'bridge', bridge: 'b', adminUp })
+      draft.put('binding', { id, host, interface: id, tunnelKey: n })
+      draft.put('poolMember', {
+        id,
+        pool: 'web',
+        address,
+        port: 80,
+        weight: 1,
+        adminUp,
+        endpoint: id,
+      })
+    }
+  })
+  const probes = new Map<string, (responds: boolean | Promise<boolean>) => void>()
+  const liveness = new Liveness(
+    scope,
+    store,
+    'h1',
+    (address, signal) =>
+      new Promise((resolve) => {
+        probes.set(`h${address.at(-1)}`, resolve)
+        signal.addEventListener('abort', () => resolve(false))
+      }),
+  )
+  const workers: ScriptedWorker[] = []
+  new WorkerSupervisor(scope, {
+    store,
+    liveness,
+    settings: { hostId: 'h1' } as WorkerSettings,
+    startThread: (data) => workers[workers.push(new ScriptedWorker(data)) - 1] as ScriptedWorker,
+  }).start()
+  await clock.advance(0)
+  return { clock, store, probes, workers }
+}
+
+test('the first worker waits for the probes, and loses only the members of dead hosts', async (t) => {
+  const { clock, store, probes, workers } = await startWithMembers(t)
+  const { revision } = store
+  probes.get('h2')?.(true)
+  await clock.advance(1_000)
+  t.is(workers.length, 0)
+  probes.get('h3')?.(false)
+  await clock.advance(limits.probedMs)
+  workers[0]?.openDatapath()
+  t.deepEqual(workers[0]?.members, { m1: 'active', m2: 'active', m3: 'inactive' })
+  await clock.advance(3_000)
+  probes.get('h2')?.(false)
+  await clock.advance(0)
+  t.deepEqual(workers[0]?.members, { m1: 'active', m2: 'inactive', m3: 'inactive' })
+  t.is(store.revision, revision)
+  await store.transact((draft) => draft.put('hostAlive', { id: 'h3', since }))
+  t.deepEqual(workers[0]?.members, { m1: 'active', m2: 'inactive', m3: 'active' })
+  await store.transact((draft) =>
+    draft.put('binding', { id: 'm2', host: 'h3', interface: 'm2', tunnelKey: 2 }),
+  )
+  t.deepEqual(workers[0]?.members, { m1: 'active', m2: 'active', m3: 'active' })
+})
+
+test('a probe that cannot be sent takes no member away', async (t) => {
+  const { clock, probes, workers } = await startWithMembers(t)
+  probes.get('h2')?.(true)
+  probes.get('h3')?.(Promise.reject(new RangeError('no socket')))
+  await clock.advance(limits.probedMs)
+  workers[0]?.openDatapath()
+  t.deepEqual(workers[0]?.members, { m1: 'active', m2: 'active', m3: 'active' })
 })

@@ -35,9 +35,11 @@ export function coreOf(scope: Scope, store: Store, hostId = 'h1'): Core {
     host: hostId,
     driver: 'midonet',
   })
+  const liveness = new Liveness(scope, store, hostId, async () => true)
   // A supervisor that is not started reads no other dependency.
   const forwarding = new WorkerSupervisor(scope, {
     store,
+    liveness: liveness as SupervisorDependencies['liveness'],
     settings: { hostId },
   } as SupervisorDependencies)
   const links = Object.assign(new FakeLinks(), { watch: () => () => {} })
@@ -48,7 +50,7 @@ export function coreOf(scope: Scope, store: Store, hostId = 'h1'): Core {
     timers: {},
     hostId,
     store,
-    liveness: new Liveness(scope, store, hostId, async () => true),
+    liveness,
     queries: new HostQueries(scope, store, hostId),
     links,
     docker,
