@@ -2,7 +2,7 @@
  * TCP health checks of pool members. The router periodically sends each member a SYN. A SYN-ACK is a success.
  * The router resets it like any packet to a closed port, so no connection is established. A timeout or a
  * reset is a failure. `maxRetries` consecutive failures make the member inactive, and `minSuccesses` make it
- * active again.
+ * active again. The member's filters track the check, so its answer passes them as a reply.
  *
  * Each member is checked by the host that it runs on, because its replies end there. If its location is
  * unknown, the first host checks it.

@@ -8,6 +8,7 @@
 import { type FlowKey, isRecirculated, readField, word } from '../packet/flow-key.ts'
 import { inPortWord, tunnelSrc, vlanTci } from '../packet/key-fields.ts'
 import { resumeToMember } from './balancer/member-host.ts'
+import { isHealthCheck } from './balancer/probe.ts'
 import { floodExterior, simulateBridge } from './bridge/bridge.ts'
 import { enterVlan, floodScope, isReached } from './bridge/vlan.ts'
 import { observeServerName } from './chain/server-name.ts'
@@ -114,8 +115,7 @@ function enterUnbound(sim: Simulation, port: VirtualRouterPort | undefined): voi
 /** Simulates a packet that a device has generated, starting at its egress port. */
 export function simulateGenerated(port: VirtualPort, key: FlowKey, sim: Simulation): OutcomeKind {
   start(sim, key)
-  sim.context.generated = true
-  depart(sim, port)
+  generate(sim, port)
   return finish(sim)
 }
 
@@ -130,8 +130,7 @@ export function simulateAgain(
 ): OutcomeKind {
   start(sim, key)
   sim.unreachable = unreachable
-  sim.context.generated = generated
-  if (generated) depart(sim, from)
+  if (generated) generate(sim, from)
   else arrive(sim, topology, from)
   return finish(sim)
 }
@@ -147,6 +146,12 @@ export function simulateArrival(port: VirtualPort, key: FlowKey, sim: Simulation
 function start(sim: Simulation, key: FlowKey): void {
   sim.start(key)
   sim.redirection.port = undefined
+}
+
+function generate(sim: Simulation, port: VirtualPort): void {
+  sim.context.generated = true
+  sim.context.isHealthCheck = isHealthCheck(port, sim.key)
+  depart(sim, port)
 }
 
 function finish(sim: Simulation): OutcomeKind {

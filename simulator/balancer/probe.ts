@@ -1,11 +1,12 @@
-/** Recognition of replies to health checks (forwarder/health.ts) at a router. */
+/** Recognition of health checks (forwarder/health.ts) and of their replies. */
 
 import { addressAt, equalWords6 } from '../../packet/address6.ts'
 import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
-import { fragLater, fragNone } from '../../packet/flow-key.ts'
+import { type FlowKey, fragLater, fragNone, word } from '../../packet/flow-key.ts'
 import {
   etherType,
   flagsWord,
+  ipDstWord,
   ipFrag,
   ipProto,
   ipSrc,
@@ -15,7 +16,8 @@ import {
   tpSrc,
 } from '../../packet/key-fields.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
-import type { Probe, VirtualRouter } from '../device/device.ts'
+import { hasAddress, hasAddress6 } from '../device/address.ts'
+import type { Probe, VirtualPort, VirtualRouter } from '../device/device.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
 /** The source ports of health checks. They are below the range that NAT allocates. */
@@ -47,11 +49,29 @@ export function noteProbeReply(sim: Simulation, probes: ReadonlyMap<number, Prob
   sim.seeBits(flagsWord, synAck)
   if ((tcpFlags(work) & synAck) !== synAck) return
   const probe = probes.get(tpDst(work))
-  if (probe === undefined) return
-  const { address, member } = probe.monitored
-  const isFromMember =
-    typeof address === 'number'
-      ? !isIpv6 && address === ipSrc(work)
-      : isIpv6 && equalWords6(address, addressAt(work, ipSrcWord))
-  if (isFromMember && member.port === tpSrc(work)) sim.effects.push({ kind: 'probeAnswer', probe })
+  if (probe !== undefined && isMember(probe, work, ipSrcWord, tpSrc(work)))
+    sim.effects.push({ kind: 'probeAnswer', probe })
+}
+
+/** Returns whether a packet that a device sends through a port is the SYN of a health check, or its final reset. */
+export function isHealthCheck(port: VirtualPort, key: FlowKey): boolean {
+  if (port.kind !== 'router' || ipProto(key) !== protoTcp) return false
+  const probe = port.router.probes?.get(tpSrc(key))
+  if (probe === undefined || !isMember(probe, key, ipDstWord, tpDst(key))) return false
+  return etherType(key) === etherTypeIpv6
+    ? hasAddress6(port, addressAt(key, ipSrcWord))
+    : hasAddress(port, ipSrc(key))
+}
+
+function isMember(
+  { monitored: { address, member } }: Probe,
+  key: FlowKey,
+  at: typeof ipSrcWord | typeof ipDstWord,
+  port: number,
+): boolean {
+  const isIpv6 = etherType(key) === etherTypeIpv6
+  if (member.port !== port) return false
+  return typeof address === 'number'
+    ? !isIpv6 && address === word(key, at)
+    : isIpv6 && equalWords6(address, addressAt(key, at))
 }

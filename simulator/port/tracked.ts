@@ -99,6 +99,8 @@ export function judgeTracked(
   const forward = judgeRequest(sim, port, chain)
   const names =
     chain === port.inbound && sim.inspection?.port === port ? sim.inspection.names : undefined
+  if (context.isHealthCheck && forward === 'accept')
+    sim.connect({ kind: 'track', zone: port.zone.tracked, mark: markOf(port, sender) })
   // Only `track` checks the name.
   if (!context.matchedDirection || !mayConnect(sim)) return names === undefined ? forward : 'reject'
   const isAllowed = forward === 'accept'

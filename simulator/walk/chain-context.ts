@@ -88,6 +88,8 @@ export class ChainContext {
   matchedName = false
   /** Whether a device generated the packet. */
   generated = false
+  /** Whether that packet is a health check. It passes as a reply, and is tracked so that its answer passes too. */
+  isHealthCheck = false
   /** Whether the result depends on data outside the flow key. No flow is installed in that case. */
   unkeyed = false
   zone: Zone | undefined
@@ -134,6 +136,7 @@ export class ChainContext {
 
   start(): void {
     this.generated = false
+    this.isHealthCheck = false
     this.unkeyed = false
     this.isHidden = false
     this.zone = undefined
@@ -269,12 +272,12 @@ export class ChainContext {
       this.matchedDirection = true
       return this.assumed
     }
-    this.#direction ??= this.#findDirection(walk)
-    return this.#direction
+    if (!this.generated || (this.isHealthCheck && this.assumed === undefined))
+      this.#direction ??= this.#findDirection(walk)
+    return this.generated ? 'return' : (this.#direction ?? 'forward')
   }
 
   #findDirection(walk: Walk): 'forward' | 'return' {
-    if (this.generated) return 'return'
     const quote = this.#zoneQuote
     const kind = this.seeTuple(walk, this.zoneKey, false, quote)
     if (kind === 'none' || (kind === 'error' && !this.#isToQuotedSource())) return 'forward'
