@@ -1,8 +1,8 @@
 /** The container behind a pool member, and whether the member gets new connections. */
 import type { DeadHosts } from './liveness.ts'
 import type { Endpoint, PoolMember } from './model.ts'
-import { deviceMark, staticEntryMark } from './references.ts'
-import { marked } from './referrers.ts'
+import { staticEntryMark } from './references.ts'
+import { referrers } from './referrers.ts'
 import type { Reader } from './store/store.ts'
 
 /** Only an `active` member gets new connections. `failing` is the result of a health monitor. */
@@ -13,14 +13,17 @@ export type MemberCondition =
   | 'host-down'
   | NonNullable<PoolMember['unready']>
 
-/** Returns the id of the port that has a member's address on a network of its router. */
+/** Returns the id of the port that has a member's address on a bridge of its router. */
 function portOfMember(reader: Reader, member: PoolMember): string | undefined {
   // The last address of a container that has stopped may be another's by now.
   if ((member.endpoint ?? member.container) !== undefined) return member.endpoint
   const balancer = reader.get('balancerPool', member.pool)?.loadBalancer
-  const router = reader.get('loadBalancer', balancer)?.router ?? ''
-  for (const { bridge } of marked(reader, 'network', deviceMark('router', router)))
-    for (const { id } of reader.holders(staticEntryMark(bridge, member.address))) return id
+  const router = reader.get('loadBalancer', balancer)?.router
+  for (const { peer } of referrers(reader, 'port', 'router', router)) {
+    const end = reader.get('port', peer)
+    if (end?.kind !== 'bridge') continue
+    for (const { id } of reader.holders(staticEntryMark(end.bridge, member.address))) return id
+  }
   return undefined
 }
 

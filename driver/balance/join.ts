@@ -17,7 +17,7 @@ export type Membership = VipLabel & { readonly isPublishing: boolean }
 
 /** Returns the membership of a joining endpoint, as far as it is known. @throws DriverError if it must not start */
 export async function admitMember(
-  { store, records }: DriverState & { readonly records: LabelOrigins },
+  { store, records, vipPorts }: DriverState & { readonly records: LabelOrigins },
   endpoint: Endpoint,
   owner: Owner | Unknown,
 ): Promise<Membership | undefined> {
@@ -27,6 +27,15 @@ export async function admitMember(
   const networks = owner.exposure.interfaces.map(({ id }) => store.get('network', id))
   if (label.ports.length > 0 && networks.every((network) => network && !canPublish(network)))
     throw unpublished()
+  for (const { protocol, hostPort } of label.ports) {
+    const holder = await vipPorts.ownerOf(protocol, hostPort)
+    if (holder !== undefined)
+      throw new DriverError(
+        'PORT_IN_USE',
+        `midonet: label ${vipLabels.publish}: host port ${hostPort}/${protocol} belongs to ${holder}; ` +
+          'choose another host port, or free this one',
+      )
+  }
   return { ...label, isPublishing: soleGatewayOf(store, owner.container) === endpoint.id }
 }
 

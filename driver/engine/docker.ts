@@ -104,6 +104,8 @@ export interface DockerContainer {
   readonly unready?: 'starting' | 'unhealthy' | 'paused'
   /** The container ports that Docker's built-in drivers publish, such as `80/tcp`. */
   readonly published?: readonly string[]
+  /** The host ports that they have bound for that. */
+  readonly hostPorts?: readonly string[]
   readonly endpoints: readonly {
     readonly id: string
     readonly network: string
@@ -446,6 +448,9 @@ function describeContainer(container: Dockerode.ContainerInfo): DockerContainer 
     ...unreadyOf(container.Status),
     published: (Ports ?? []).flatMap((port) =>
       port.PublicPort ? `${port.PrivatePort}/${port.Type}` : [],
+    ),
+    hostPorts: (Ports ?? []).flatMap((port) =>
+      port.PublicPort ? `${port.PublicPort}/${port.Type}` : [],
     ),
     endpoints: Object.entries(NetworkSettings?.Networks ?? {}).flatMap(
       ([networkName, attachment]) => {

@@ -38,7 +38,7 @@ export class Client {
   }
 
   static async in(engine: Engine, container: string): Promise<Client> {
-    return new Client(`/proc/${engine.pid}/root/proc/${await engine.pidOf(container)}/ns/net`)
+    return new Client(await engine.namespaceOf(container))
   }
 
   static async outside(engine: Engine): Promise<Client> {
