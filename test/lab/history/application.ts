@@ -57,7 +57,9 @@ export interface Application {
 const networkNames = ['front', 'back', 'data']
 /** The bridge network of the Compose file, one that an event creates, and Docker's default network. */
 export const bridgeNames = { declared: 'edge', created: 'aux', builtIn: 'bridge' } as const
-const allNames: readonly string[] = [...networkNames, ...Object.values(bridgeNames)]
+/** The network of the project in replicas.ts. */
+export const replicasNetwork = 'replicas'
+const allNames = [...networkNames, ...Object.values(bridgeNames), replicasNetwork]
 
 /** The text with which the IPv4 and the IPv6 addresses of a network begin. */
 function prefixesOf(network: string): readonly [string, string] {

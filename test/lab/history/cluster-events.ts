@@ -93,6 +93,17 @@ async function failOver(scene: Scene): Promise<void> {
 }
 
 export const clusterEvents = {
+  async 'replace-members'({ world: { replicas, machines }, random }) {
+    if (replicas === undefined) return
+    replicas.hasLists = random.below(3) > 0
+    for (const machine of machines) await replicas.replaceOn(machine)
+  },
+  async 'reuse-address'({ world, machine, invariants, random }) {
+    await world.replicas?.handOver(machine, choose(random, world.machines))
+    await invariants.checkRecovery()
+    world.replicas?.stopped.clear()
+    await world.replicas?.upOn(machine)
+  },
   async failover(scene) {
     const { world, machine, random } = scene
     await failOver(scene)

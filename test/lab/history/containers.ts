@@ -40,6 +40,8 @@ export class Container extends Station {
   readonly isOneOff: boolean
   /** Whether it is the service's `pre_start` hook, which has the alias but not the published port. */
   readonly isHook: boolean
+  /** Whether it belongs to the project of replicas.ts instead of the application. */
+  readonly isOfReplicas: boolean
   /** Whether it has started under the agent of the latest release. */
   isExempt = false
   readonly #pid: string
@@ -60,6 +62,7 @@ export class Container extends Station {
     this.service = /SERVICE=(\w+)/.exec(environment)?.[1] ?? ''
     this.isOneOff = environment.includes('ONE_OFF=')
     this.isHook = environment.includes('HOOK=')
+    this.isOfReplicas = environment.includes('REPLICAS=')
     this.possibleNames = this.isOneOff ? [this.service] : namesOf(this.service)
     this.serve('::')
   }
@@ -108,10 +111,16 @@ export class Containers {
     this.#engine = engine
   }
 
-  /** The containers in an order that a replay reproduces. */
+  /** The application's containers in an order that a replay reproduces. */
   get all(): readonly Container[] {
     const keyOf = ({ service, name }: Container) => `${service} ${name}`
-    return [...this.#running.values()].sort((a, b) => keyOf(a).localeCompare(keyOf(b)))
+    return [...this.#running.values()]
+      .filter(({ isOfReplicas }) => !isOfReplicas)
+      .sort((a, b) => keyOf(a).localeCompare(keyOf(b)))
+  }
+
+  get replicas(): readonly Container[] {
+    return [...this.#running.values()].filter(({ isOfReplicas }) => isOfReplicas)
   }
 
   scan(): void {

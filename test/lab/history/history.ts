@@ -46,7 +46,8 @@ const eventsPerHistory = 20
 /** In a cluster, about half of the events are those that a single host lacks. */
 function weightOf(name: EventName, isCluster: boolean): number {
   // A run has few events, and each should cover these.
-  if (isCluster && ['failover', 'removed-host-returns', 'pool-in-outage'].includes(name)) return 50
+  const ofVips = ['pool-in-outage', 'replace-members', 'reuse-address']
+  if (isCluster && ['failover', 'removed-host-returns', ...ofVips].includes(name)) return 50
   if (name in closureEvents) return isCluster && needsSingleHost(name) ? 0 : 8
   if (!(name in clusterEvents)) {
     const weight = weights[name as HostEventName] ?? 4
@@ -117,6 +118,7 @@ export async function runHistory(history: History, settings: Settings = {}): Pro
       world.machines.map(({ name, engine }) => `=== ${name}\n${engine.log('dockerd', 'node')}`)
     const details =
       violations.size === 0 ? '' : [JSON.stringify(world.application), ...logs()].join('\n')
+    Object.assign(probes, world.replicas?.counts)
     return { history: { ...history, steps }, violations: [...violations], probes, details }
   } finally {
     await world.close()

@@ -1,5 +1,5 @@
 /**
- * The invariants of the history test. cluster-invariants.ts has those that only a cluster has.
+ * The invariants of the history test. cluster-invariants.ts and replicas.ts have those that only a cluster has.
  *
  * - Safety: no connection and no DNS query succeeds that both the previous and the current file deny. An entry that
  *   leaves a stored list ends its open connections. No two containers have the same address.
@@ -94,7 +94,10 @@ function reportsClosure(problem: { code: string; message: string }, container: C
 export class Invariants {
   /** Each begins with the name of its invariant. */
   readonly violations = new Set<string>()
-  readonly counts = { allowed: 0, denied: 0, outages: 0, balanced: 0, first: 0, listed: 0, gaps: 0 }
+  readonly counts = {
+    ...{ allowed: 0, denied: 0, outages: 0, balanced: 0, first: 0 },
+    ...{ listed: 0, gaps: 0, answered: 0, reused: 0 },
+  }
   /** Makes the first DNS server fail. */
   dnsFault: 'fails' | 'silent' | undefined
   /** The paths through the VIPs of the running event. */
@@ -193,15 +196,32 @@ export class Invariants {
   }
 
   async checkRecovery(): Promise<void> {
+    const endMs = performance.now() + recoveryMs
     await this.#world.inspect()
     // The lookups of other containers follow, so that a connection is idle when they take effect.
     await this.#checkTalks('recovery', recoveryMs, () => true)
     const working = new Set<string>()
     const failures = await lasting(recoveryMs, () => this.tryAllowed(working))
     for (const failure of failures) this.violations.add(`recovery: ${failure}`)
+    await this.#checkReplicas('availability', endMs - performance.now())
     const isCause = ({ code }: { code: string }) => code !== 'interface-closed'
     if (failures.length > 0 && !(await this.#problems()).some(isCause))
       this.violations.add('honesty: something fails, but the status has no problem')
+  }
+
+  async #checkReplicas(invariant: 'availability' | 'independence', withinMs: number) {
+    const { replicas } = this.#world
+    const check = async () => {
+      this.#world.scan()
+      this.#truth.noteSources(replicas?.sources)
+      const findings = (await replicas?.tryAll(invariant === 'availability')) ?? []
+      // No later round excuses a wrong answer.
+      for (const finding of findings)
+        if (finding.startsWith('membership:')) this.violations.add(finding)
+      return findings
+    }
+    for (const finding of await lasting(withinMs, check))
+      this.violations.add(`${invariant}: ${finding}`)
   }
 
   /** Call it before an outage. On a busy machine, connections work through upcalls long before their flows exist. */
@@ -231,6 +251,7 @@ export class Invariants {
     })
     for (const failure of failures)
       this.violations.add(`independence: no new connection from ${failure}`)
+    await this.#checkReplicas('independence', 0)
   }
 
   /** Tries the allowed connections that are not known to work, and returns what fails. */
@@ -334,6 +355,12 @@ export class Invariants {
         const probe = probes[this.#cursor % probes.length]?.()
         if (probe) running.add(probe.finally(() => running.delete(probe)))
       }
+      this.#truth.noteSources(this.#world.replicas?.sources)
+      const asking = this.#world.replicas?.probe().then((findings) => {
+        for (const finding of findings) this.violations.add(finding)
+        if (asking) running.delete(asking)
+      })
+      if (asking) running.add(asking)
       await sleep(limits.roundMs)
     }
     await Promise.all(running)

@@ -49,6 +49,11 @@ export class Truth {
       this.#clients.add(address)
   }
 
+  /** Call it for the addresses from which the project of replicas.ts dials. */
+  noteSources(addresses: readonly string[] = []): void {
+    for (const address of addresses) this.#clients.add(address)
+  }
+
   /** Returns the violations. Call it while the application is settled. */
   async check(dial: Dial): Promise<string[]> {
     const { application, machines } = this.#world

@@ -13,6 +13,7 @@ import {
 } from './definition.ts'
 import { agentSettings, Machine, servers } from './machine.ts'
 import { withoutClosures } from './oracle.ts'
+import { Replicas } from './replicas.ts'
 
 /** The underlay carries the largest packets of the application without fragments. */
 export const underlayMtu = 1600
@@ -25,6 +26,8 @@ export class World {
   readonly answers = new Map(Object.entries(servers).map(([name, [first = '']]) => [name, first]))
   /** For each dead host, the one that runs its services. */
   readonly standIns = new Map<Machine, Machine>()
+  /** Only a cluster has this project. */
+  readonly replicas: Replicas | undefined
   readonly #cluster: DockerCluster | undefined
   /** The definition of the networks that the hosts have. */
   readonly #disconnected = new Set<Machine>()
@@ -38,6 +41,8 @@ export class World {
     this.machines = engines.map((engine, index) => new Machine(engine, index, this.answers))
     this.application = application
     this.#cluster = cluster
+    this.replicas =
+      cluster && new Replicas(() => this.machines.filter((machine) => !this.standIns.has(machine)))
   }
 
   /** Starts a single host, but not the application. `program` is the agent of a release. */
@@ -145,6 +150,7 @@ export class World {
       const services = this.servicesOn(machine)
       if (services.length === 0) await this.clear(machine)
       else await this.#upOn(machine, scaleFlagsOf(services))
+      await this.replicas?.upOn(machine)
       machine.hasLostContainers = false
       machine.hasStoppedContainers = false
     })

@@ -22,6 +22,12 @@ export const jobs: readonly Job[] = [
   { files: ['system/cluster/balance-hosts'], shards: ['faults'] },
   { files: ['system/cluster/balance6-hosts'], shards: ['soaks'] },
   { files: ['system/cluster/vip-hosts'], shards: ['features'] },
+  {
+    files: ['system/cluster/vip-label'],
+    name: 'vip-label-hosts',
+    shards: ['features'],
+    needs: ['conda-compose'],
+  },
   { files: ['system/cluster/hosts'], shards: ['default'] },
   {
     files: ['system/cluster/hosts-encryption'],
