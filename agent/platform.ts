@@ -10,6 +10,7 @@ import { holdFile } from '../datapath/linux/file-lease.ts'
 import { probeKernel } from '../datapath/linux/kernel-probe.ts'
 import { monitorLinks } from '../datapath/linux/link-monitor.ts'
 import { inNamespace } from '../datapath/linux/namespace.ts'
+import { openLinks } from '../datapath/linux/rtnetlink.ts'
 import { sandboxLinks } from '../driver/container/sandbox-links.ts'
 import type { ContainerAccess } from '../driver/driver.ts'
 import { type DockerClient, openDocker } from '../driver/engine/docker.ts'
@@ -46,6 +47,7 @@ export function openPlatform(scope: Scope, { dockerSocket, managedSocket }: Sett
       hostsFiles: { root, hold: holdFile },
       sandboxes: { enter, nft: (script) => runCommand('nft', ['-f', '-'], script) },
       readSandbox: sandboxReader(enter),
+      openRoutes: (path) => enter(path, openLinks),
       sandboxLinks: sandboxLinks(enter, pathOf),
     },
     firewall: { connections: openConnections() },

@@ -21,6 +21,7 @@ import { EngineDns } from './dns/engine-dns.ts'
 import { type HostsFiles, NameSync } from './dns/sync.ts'
 import { Takeovers } from './dns/takeovers.ts'
 import { answerUnrouted } from './dns/unrouted-proxy.ts'
+import { type OpenRoutes, VipRoutes } from './dns/vip-routes.ts'
 import type { DockerClient } from './engine/docker.ts'
 import { KnownEngine } from './engine/known-engine.ts'
 import { DockerMirror } from './engine/mirror.ts'
@@ -54,6 +55,7 @@ export interface ContainerAccess {
   /** The namespaces in which the DNS servers for those names run. */
   readonly sandboxes: Sandboxes
   readonly readSandbox: ReadSandbox
+  readonly openRoutes: OpenRoutes
   /** The interfaces that other drivers have given to containers. */
   readonly sandboxLinks: SandboxLinks
 }
@@ -124,6 +126,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     files,
     sandboxes,
     liveness,
+    linkEvents: links,
     passMs,
   })
   new Takeovers(scope, state, liveness)
@@ -162,6 +165,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     records,
     engineDns,
     nameSync,
+    vipRoutes: new VipRoutes(scope, state, docker, access.openRoutes),
     hasRemovedSandbox,
     isDockerStarting: () => docker.mayBeStarting,
     checkTask: (task: Examined) => checkTask({ store, client }, task),

@@ -17,7 +17,7 @@ import { orAfter } from '../../runtime/wait.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { DeadHosts } from '../../topology/liveness.ts'
-import type { Endpoint } from '../../topology/model.ts'
+import type { Endpoint, Network } from '../../topology/model.ts'
 import type { Revision } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import type { DriverState } from '../context.ts'
@@ -26,6 +26,7 @@ import type { Sandboxes } from '../sandboxes.ts'
 import { NameOwners } from './owners.ts'
 import { fromAnyServer } from './redirect.ts'
 import { NameServer, type NameTable } from './server.ts'
+import { affectsVipNames, type ServedVip, servedVipsOn, vipTableOf } from './vip-names.ts'
 
 /** Intervals and size limits of the name resolution. */
 export const limits = {
@@ -44,6 +45,7 @@ export const limits = {
 /** An attachment that has names. */
 interface Member {
   readonly endpoint: Endpoint
+  readonly network: Network
   readonly bridge: string
   readonly names: readonly string[]
 }
@@ -53,6 +55,7 @@ interface Directory {
   readonly revision: Revision
   readonly ids: ReadonlySet<string>
   readonly byBridge: ReadonlyMap<string, readonly Member[]>
+  readonly vips: ReadonlyMap<string, readonly ServedVip[]>
   /** This host's attachments by the path of their network namespace. */
   readonly bySandbox: ReadonlyMap<string, readonly Member[]>
 }
@@ -86,7 +89,10 @@ export class AttachmentNames {
         }),
         onStore(
           state.store,
-          ({ kind, id }) => kind === 'dockerName' && this.#matters(id),
+          (change) =>
+            change.kind === 'dockerName'
+              ? this.#matters(change.id)
+              : this.#servers.size > 0 && affectsVipNames(change),
           limits.changeMs,
         ),
       ],
@@ -175,8 +181,8 @@ export class AttachmentNames {
     if (this.#directory?.revision === store.revision) return this.#directory
     const members = store.list('dockerName').flatMap(({ id, names, withoutDns }): Member[] => {
       const endpoint = withoutDns ? undefined : store.get('endpoint', id)
-      const bridge = endpoint?.cni && store.get('network', endpoint.network)?.bridge
-      return endpoint === undefined || bridge === undefined ? [] : [{ endpoint, bridge, names }]
+      const network = endpoint?.cni && store.get('network', endpoint.network)
+      return endpoint && network ? [{ endpoint, network, bridge: network.bridge, names }] : []
     })
     const local = members.filter(({ endpoint }) => endpoint.host === host)
     this.#directory = {
@@ -186,6 +192,12 @@ export class AttachmentNames {
         [...groupBy(members, ({ bridge }) => bridge)].map(([bridge, attached]) => [
           bridge,
           withoutWithdrawn(attached, new NameOwners(store, bridge, this.#liveness.isDead)),
+        ]),
+      ),
+      vips: new Map(
+        [...new Set(local.map(({ bridge }) => bridge))].map((bridge) => [
+          bridge,
+          servedVipsOn(store, bridge).slice(0, limits.containers),
         ]),
       ),
       bySandbox: groupBy(local, ({ endpoint }) => endpoint.cni?.netns ?? ''),
@@ -201,8 +213,8 @@ function withoutWithdrawn(members: readonly Member[], owners: NameOwners): reado
   }))
 }
 
-/** Returns the addresses on a container's bridges by `NAME` and by `NAME.dns.podman`. */
-function tableOf({ byBridge }: Directory, own: readonly Member[]): NameTable {
+/** Returns the addresses on a container's bridges by `NAME` and by `NAME.dns.podman`. VIPs also have `NAME.NETWORK`. */
+function tableOf({ byBridge, vips }: Directory, own: readonly Member[]): NameTable {
   const table = new Map<string, string[]>()
   for (const bridge of new Set(own.map((network) => network.bridge)))
     for (const { endpoint, names } of byBridge.get(bridge)?.slice(0, limits.containers) ?? []) {
@@ -211,5 +223,11 @@ function tableOf({ byBridge }: Directory, own: readonly Member[]): NameTable {
         for (const key of [name, `${name}.${podmanDomain}`])
           table.set(key, [...(table.get(key) ?? []), ...addresses])
     }
-  return table
+  const networks = own.map(({ bridge, network }) => ({
+    domains: [podmanDomain, ...(network.cni ? [network.cni.name] : [])],
+    vips: vips.get(bridge) ?? [],
+    // An attachment has no project, and is never a member.
+    namesakesOf: (name: string) => (table.has(name) ? [{ project: undefined }] : []),
+  }))
+  return new Map([...table, ...vipTableOf(networks, undefined)])
 }

@@ -39,8 +39,8 @@ export interface HostEntry {
 /** The desired content of the agent's lines. */
 export interface DesiredEntries {
   readonly entries: readonly HostEntry[]
-  /** Returns whether another resolver is responsible for a lower-case name. */
-  readonly isTaken: (name: string) => boolean
+  /** Returns whether another resolver is responsible for a lower-case name of an entry. */
+  readonly isTaken: (name: string, address: string) => boolean
   /** Whether to keep the agent's lines for addresses that have no entry. */
   readonly keepsOthers: boolean
 }
@@ -60,10 +60,15 @@ export function withEntries(
 ): string {
   const lines = text.split('\n')
   const foreignNames = new Set(lines.filter((line) => !isAgentLine(line)).flatMap(namesIn))
-  const isFree = (name: string) =>
-    !foreignNames.has(name.toLowerCase()) && !isTaken(name.toLowerCase())
+  const isFree = (name: string, address: string) =>
+    !foreignNames.has(name) && !isTaken(name, address)
   const missing = new Set(
-    entries.flatMap(({ address, names }) => linesOf(address, names.filter(isFree))),
+    entries.flatMap(({ address, names }) =>
+      linesOf(
+        address,
+        names.filter((name) => isFree(name.toLowerCase(), address)),
+      ),
+    ),
   )
   const isNamed = new Map(entries.map(({ address, names }) => [address, names.length > 0]))
   const kept = lines.filter((line) => {

@@ -8,7 +8,7 @@ import { addressOf } from '../../topology/cidr.ts'
 import { mayWriteFormat } from '../../topology/host-format.ts'
 import type { DeadHosts } from '../../topology/liveness.ts'
 import type { DockerName, Endpoint, Network } from '../../topology/model.ts'
-import { namedVipsOn } from '../../topology/named-vip.ts'
+import { labelVipsOn, namedVipsOn } from '../../topology/named-vip.ts'
 import { tasksPrefix } from '../../topology/policy/name-scope.ts'
 import { deviceMark } from '../../topology/references.ts'
 import { marked, referrers } from '../../topology/referrers.ts'
@@ -27,6 +27,7 @@ import {
 import { putRenamed } from '../model/policy/renamed.ts'
 import type { HostEntry } from './hosts-file.ts'
 import { NameOwners } from './owners.ts'
+import { affectsVipNames } from './vip-names.ts'
 
 const limits = {
   /** The maximum number of objects in a transaction. */
@@ -63,6 +64,14 @@ export function sharedNetworks({ store, host }: HostContext): readonly Network[]
     )
 }
 
+/** Returns the networks of this host's engine that have a VIP of the label. */
+export function vipNetworks({ store, host }: HostContext): readonly Network[] {
+  return store
+    .list('network')
+    .filter((network) => network.cni === undefined && (network.host ?? host) === host)
+    .filter(({ bridge }) => labelVipsOn(store, bridge).length > 0)
+}
+
 /** Returns this host's networks to which another host could attach by name (driver/model/network/attach.ts). */
 export function attachableNetworks({ store, host }: HostContext): readonly Network[] {
   // The first host of a cluster is in a tunnel zone. A joining host needs its names to describe a conflict.
@@ -74,6 +83,7 @@ export function attachableNetworks({ store, host }: HostContext): readonly Netwo
 
 /** A container on another host. `names` are those that lead to it first. */
 export interface RemoteEntry extends HostEntry {
+  readonly endpoint: string
   /** The names that another container has taken over. The C library reorders a hosts file, so only DNS has them. */
   readonly laterNames: readonly string[]
   /** The names that it has taken over from this host, and for which it precedes the local container. */
@@ -102,7 +112,7 @@ export function remoteContainers(
         // An entry without names would keep its lines.
         if (names.length === 0 && stored.length > 0) return []
         return [address, address6].flatMap((cidr) =>
-          cidr ? { address: addressOf(cidr), names, laterNames, takenNames } : [],
+          cidr ? { address: addressOf(cidr), endpoint: id, names, laterNames, takenNames } : [],
         )
       })
   }
@@ -120,6 +130,7 @@ export function affectsNames({ store, host }: HostContext, change: Change): bool
       (network) => (network.host ?? host) === host,
     )
   }
+  if (affectsVipNames(change)) return true
   // The first other host needs the names and services of all containers.
   if (kind === 'addressGroup' || kind === 'host') return before === undefined
   // The last outdated agent may have gone, so that names can have the current format.
@@ -237,7 +248,9 @@ export async function writeNames(
   listed: readonly DockerContainer[],
 ): Promise<void> {
   const detailed = new Set(
-    [...sharedNetworks({ store, host }), ...policyNetworks({ store, host })].map(({ id }) => id),
+    [sharedNetworks, policyNetworks, vipNetworks]
+      .flatMap((list) => list({ store, host }))
+      .map(({ id }) => id),
   )
   const needsAliases = (network: string, id: string) =>
     detailed.has(network) || hasAliases(store, id)

@@ -9,6 +9,7 @@
  */
 import { createSocket, type Socket } from 'node:dgram'
 import { once } from 'node:events'
+import { setImmediate } from 'node:timers/promises'
 import createDebug from 'debug'
 import dns from 'dns-packet'
 import type { Sandboxes } from '../sandboxes.ts'
@@ -57,16 +58,22 @@ export class NameServer {
   /** Replaces the names that the server resolves. An empty table removes the redirect. Rejects on failure. */
   async serve(names: NameTable, later?: NameTable): Promise<void> {
     if (names.size > 0 || this.#redirect.takesAllNames) this.#socket ??= await this.#listen()
-    this.#names = names
     this.#later = later
     const filtered = [...names.keys()].join()
-    if (filtered === this.#filtered) return
-    const filter = this.#redirect.filter([...names.keys()], this.#socket?.address().port ?? 0)
-    const { code, stderr } = await this.#sandboxes.enter(this.sandbox, () =>
-      this.#sandboxes.nft(filter),
-    )
-    if (code !== 0) throw new NameServerError(`nft: ${stderr.split('\n')[0] || 'not installed'}`)
-    this.#filtered = filtered
+    try {
+      if (filtered === this.#filtered) return
+      // The queries for a removed name arrive here until the kernel has the new table.
+      this.#names = new Map([...this.#names, ...names])
+      const filter = this.#redirect.filter([...names.keys()], this.#socket?.address().port ?? 0)
+      const { code, stderr } = await this.#sandboxes.enter(this.sandbox, () =>
+        this.#sandboxes.nft(filter),
+      )
+      if (code !== 0) throw new NameServerError(`nft: ${stderr.split('\n')[0] || 'not installed'}`)
+      this.#filtered = filtered
+      await setImmediate()
+    } finally {
+      this.#names = names
+    }
   }
 
   /** Closes the socket, which would otherwise keep the namespace of a removed container alive. */

@@ -16,6 +16,8 @@ export interface StartingContainer {
   readonly hostsFile: string
   /** Adds the missing names to the file. */
   readonly write: () => void
+  /** Starts its DNS server. It is present while that waits for the container's namespace. */
+  serve?: (() => Promise<void>) | undefined
 }
 
 interface Watched extends StartingContainer {
@@ -59,6 +61,11 @@ export class StartingFiles {
       // `write` reports a file that the agent cannot see.
       if (!hasCode(error, 'ENOENT')) warn(error)
     }
+  }
+
+  /** The containers whose DNS servers wait for their namespace. */
+  get unserved(): readonly StartingContainer[] {
+    return [...this.#watched.values()].filter(({ serve }) => serve !== undefined)
   }
 
   /** Stops watching the files of all other containers, and returns their ids. */

@@ -1,18 +1,20 @@
 /**
- * Cross-host name resolution for the containers of this host.
+ * The resolution of VIPs and of remote containers in the containers of this host (view.ts).
  *
- * Names of remote containers are written to each container's hosts file, which works without a running agent.
- * Programs that ignore that file use a DNS server in the container (server.ts). Both follow Docker and the
- * store, and an overwritten file is restored in the next pass. Names that the local engine resolves are left
- * to it.
+ * The names are written to each container's hosts file, which works without a running agent. Programs that ignore
+ * that file use a DNS server in the container (server.ts). Both follow Docker and the store, and an overwritten file
+ * is restored in the next pass. The names of local containers are left to the engine, unless a VIP replaces them.
  */
 
 import { setImmediate } from 'node:timers/promises'
+import type { MonitoredLinks } from '../../datapath/link.ts'
 import type { Problem } from '../../problems/index.ts'
 import type { Findings } from '../../runtime/health.ts'
-import type { Loop } from '../../runtime/loop.ts'
+import { idle, type Loop } from '../../runtime/loop.ts'
+import { KeyedMutex } from '../../runtime/mutex.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { onEvent, onStore } from '../../runtime/trigger.ts'
+import { onEvent, onLinks, onStore } from '../../runtime/trigger.ts'
+import { orAfter } from '../../runtime/wait.ts'
 import type { DeadHosts } from '../../topology/liveness.ts'
 import type { Network } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
@@ -32,13 +34,13 @@ import {
   attachableNetworks,
   hasAliases,
   policyNetworks,
-  type RemoteEntry,
-  remoteContainers,
   sharedNetworks,
+  vipNetworks,
   writeNames,
 } from './registry.ts'
-import { NameServer, type NameTable } from './server.ts'
-import { StartingFiles } from './starting.ts'
+import { NameServer } from './server.ts'
+import { type StartingContainer, StartingFiles } from './starting.ts'
+import { type ContainerNames, entryLimit, type NamedContainer, NameView } from './view.ts'
 
 /** Intervals and size limits of the name synchronization. */
 export const limits = {
@@ -48,12 +50,9 @@ export const limits = {
   passMs: 30_000,
   /** The delay after an incomplete pass. It doubles up to `passMs`. */
   retryMs: 250,
-  /** The maximum number of addresses in a hosts file. */
-  entries: 2_000,
+  /** How long Join and Leave wait for the names. */
+  callMs: 5_000,
 } as const
-
-/** A container and its names on each network. */
-type NamedContainer = Pick<Container, 'id' | 'name' | 'networks'>
 
 /** Access to the hosts files of containers. */
 export interface HostsFiles {
@@ -67,6 +66,7 @@ export interface NameSyncDependencies {
   readonly state: DriverState
   readonly docker: DockerMirror
   readonly liveness: DeadHosts
+  readonly linkEvents: Pick<MonitoredLinks, 'watch'>
   readonly containers: Pick<Containers, 'records' | 'inspections' | 'directory'>
   /** If undefined, local names are still published, but no hosts file is written. */
   readonly files: HostsFiles | undefined
@@ -76,9 +76,12 @@ export interface NameSyncDependencies {
   readonly passMs?: number | undefined
 }
 
-/** Makes the containers of other hosts resolvable in the containers of this host. */
+/** Makes VIPs and the containers of other hosts resolvable in the containers of this host. */
 export class NameSync {
   readonly loop: Loop
+  /** Updates the files and the servers. It asks neither Docker nor the store, so Docker's calls can wait for it. */
+  readonly #publisher: Loop
+  readonly #scope: Scope
   readonly #dependencies: NameSyncDependencies
   readonly #findings: Findings
   readonly #starting: StartingFiles
@@ -90,11 +93,16 @@ export class NameSync {
   readonly #servers = new Map<string, NameServer>()
   /** The containers whose files had lines from a previous agent, and which may still have its redirect. */
   readonly #inherited = new Set<string>()
+  readonly #serving = new KeyedMutex()
+  /** The endpoints that have left, and that Docker may still list. */
+  readonly #left = new Set<string>()
   #problem: Problem | undefined
+  #isPublished = false
   #incompletePasses = 0
 
   constructor(scope: Scope, dependencies: NameSyncDependencies) {
     const { state, docker, containers } = dependencies
+    this.#scope = scope
     this.#dependencies = dependencies
     this.#findings = scope.findings()
     this.#starting = new StartingFiles(scope)
@@ -111,45 +119,119 @@ export class NameSync {
       retry: { firstMs: limits.retryMs, mostMs: dependencies.passMs ?? limits.passMs },
       pass: () => this.#pass(),
     })
+    this.#publisher = scope.loop({
+      name: 'container-resolvers',
+      firstMs: idle,
+      pass: () => this.#publish(),
+    })
+    // Docker may create the namespace after Join. It then moves the interface there just before the first process.
+    scope.loop({
+      name: 'starting-resolvers',
+      firstMs: idle,
+      hasCooldown: false,
+      triggers: [onLinks(dependencies.linkEvents, () => this.#starting.unserved.length > 0)],
+      pass: () => this.#serveStarting(),
+    })
     scope.onClose(() => {
       for (const server of this.#servers.values()) server.close()
     })
   }
 
-  /** Writes the hosts file of a container that joins a network, before its first process can look up a name. */
-  prepareNames({ bridge }: Network, container: Container, endpoint: string): void {
-    const { state: context, docker, files, containers } = this.#dependencies
-    const remote = files && remoteContainers(context, this.#dependencies.liveness)
-    if (files === undefined || !remote?.get(bridge)?.length) return
-    // The networks that the container has yet to join may have only their names.
-    const ids = new Map([...docker.networkNames].map(([network, name]) => [name, network]))
-    const networks = container.networks.map((attachment) => ({
-      ...attachment,
-      id: attachment.id || (ids.get(attachment.name) ?? ''),
-    }))
+  /** Gives a joining container its names before its first process can look one up. Never rejects. */
+  async prepareNames(network: Network, container: Container, endpoint: string): Promise<void> {
+    const { state, files, containers } = this.#dependencies
+    this.#left.delete(endpoint)
+    const view = this.#view()
+    if (!view.hasNames(network)) return
+    const { id } = container
+    const names = view.of(this.#withNetworkIds(container))
+    const sandbox = state.store.get('endpoint', endpoint)?.sandbox
     this.#starting.add({
-      id: container.id,
+      id,
       endpoint,
-      hostsFile: containers.directory.hostsFileOf(container.id),
-      write: () => this.#updateFile(files, context, { ...container, networks }, remote, true),
+      hostsFile: containers.directory.hostsFileOf(id),
+      write: () => void (files && this.#updateFile(files, id, names, true)),
+      // Docker would answer the name of a VIP with the addresses of containers, which clients keep for ten minutes.
+      serve: names.hasVips ? () => this.#serve(id, sandbox, names) : undefined,
     })
+    if (names.hasVips)
+      await orAfter(limits.callMs, this.#serveStarting(), undefined, this.#scope.clock)
+  }
+
+  /** Passes the names of a leaving container to its replicas, before Docker forgets them. Never rejects. */
+  async withdrawNames(endpoint: string): Promise<void> {
+    const { networks = [] } = this.#dependencies.containers.records.ofEndpoint(endpoint) ?? {}
+    const attachment = networks.find((network) => network.endpoint === endpoint)
+    if (attachment === undefined || !this.#view().sharesName(attachment)) return
+    this.#left.add(endpoint)
+    await orAfter(limits.callMs, this.#publisher.run(), undefined, this.#scope.clock)
+  }
+
+  /** The networks that a container has yet to join may have only their names. */
+  #withNetworkIds(container: Container | undefined): NamedContainer {
+    const idOf = (name: string) =>
+      [...this.#dependencies.docker.networkNames].find((entry) => entry[1] === name)?.[0] ?? ''
+    const networks = (container?.networks ?? []).map((attachment) =>
+      attachment.id ? attachment : { ...attachment, id: idOf(attachment.name) },
+    )
+    return { networks, service: container?.service }
+  }
+
+  #namesOf(view: NameView, id: string): ContainerNames {
+    return view.of(this.#withNetworkIds(this.#dependencies.containers.records.get(id)))
+  }
+
+  #view(): NameView {
+    const { state, liveness, docker, containers } = this.#dependencies
+    return new NameView(state, liveness, () =>
+      (docker.containers ?? []).flatMap(({ id, endpoints }) => {
+        const record = containers.records.get(id)
+        // Docker resolves no names on its default bridge.
+        const networks = record?.networks.filter(
+          ({ name, endpoint }) =>
+            name !== 'bridge' &&
+            !this.#left.has(endpoint) &&
+            endpoints.some((listed) => listed.id === endpoint),
+        )
+        return record && networks ? { ...record, networks } : []
+      }),
+    )
+  }
+
+  async #serveStarting(): Promise<void> {
+    const serve = async (container: StartingContainer) => {
+      try {
+        await container.serve?.()
+        container.serve = undefined
+      } catch {
+        // The namespace is not ready. The pass that follows the start reports any other failure.
+      }
+    }
+    await Promise.all(this.#starting.unserved.map(serve))
+  }
+
+  async #publish(): Promise<void> {
+    const { state, docker } = this.#dependencies
+    for (const id of this.#left)
+      if (state.store.get('endpoint', id) === undefined && !isListed(docker.containers, id))
+        this.#left.delete(id)
+    this.#problem = undefined
+    const isWritten = await this.#updateFiles(state)
+    this.#isPublished = (await this.#serveAll(state)) && isWritten
+    this.#findings.set([this.#problem])
   }
 
   async #pass(): Promise<number> {
     const { state: context, docker, passMs = limits.passMs } = this.#dependencies
     const isNamed = await this.#fetchNames(context)
     // The names in the store and those in the containers do not depend on each other's success.
-    let isPublished = false
     try {
       await this.#storeNames(context)
     } finally {
-      this.#problem = undefined
-      const isWritten = await this.#updateFiles(context)
-      isPublished = (await this.#serveAll(context)) && isWritten
-      this.#findings.set([this.#problem])
+      await this.#publisher.run()
     }
     // A busy file or an unlisted network is not a failure, and usually lasts for a moment.
-    const isComplete = (isNamed || !docker.isExpected()) && isPublished
+    const isComplete = (isNamed || !docker.isExpected()) && this.#isPublished
     this.#incompletePasses = isComplete ? 0 : this.#incompletePasses + 1
     return isComplete
       ? passMs
@@ -176,6 +258,7 @@ export class NameSync {
   async #fetchNames({ store, host }: DriverState): Promise<boolean> {
     const { docker, containers } = this.#dependencies
     const shared = sharedNetworks({ store, host })
+    const resolved = [...shared, ...vipNetworks({ store, host })]
     const isNamed = ({ id }: Network) => docker.networkNames.has(id)
     const needed = [
       ...shared,
@@ -187,7 +270,7 @@ export class NameSync {
     const listed = docker.containers ?? []
     const isOn = (ids: ReadonlySet<string>) => (container: DockerContainer) =>
       container.endpoints.some(({ network }) => ids.has(network))
-    const members = listed.filter(isOn(new Set(shared.map(({ id }) => id))))
+    const members = listed.filter(isOn(new Set(resolved.map(({ id }) => id))))
     // The local engine also resolves names on the members' other networks, except on the default bridge.
     const networks = new Set(
       members.flatMap(({ endpoints }) =>
@@ -219,19 +302,17 @@ export class NameSync {
     // Docker lists a container with its new endpoint once it runs. A failed start deletes the endpoint.
     const started = this.#starting.retain(
       ({ endpoint }) =>
-        context.store.get('endpoint', endpoint) !== undefined &&
-        !listed?.some(({ endpoints }) => endpoints.some(({ id }) => id === endpoint)),
+        context.store.get('endpoint', endpoint) !== undefined && !isListed(listed, endpoint),
     )
     if (files === undefined || listed === undefined) return true
-    const remote = remoteContainers(context, this.#dependencies.liveness)
+    const view = this.#view()
     const written = new Set<string>()
     let isComplete = true
-    for (const { id, name, endpoints } of listed) {
-      const container = this.#known.get(id) ?? { name, id, networks: [] }
-      const { length } = entriesFor(context, container, remote)
-      const isMember = length > 0
-      if (length > limits.entries)
-        this.#problem = { code: 'dns-entry-limit', limit: limits.entries, entries: length }
+    for (const { id, endpoints } of listed) {
+      const names = this.#namesOf(view, id)
+      const isMember = names.entries.length > 0
+      if (names.count > entryLimit)
+        this.#problem = { code: 'dns-entry-limit', limit: entryLimit, entries: names.count }
       if (!isMember && this.#written?.has(id) === false && !started.has(id)) continue
       // If the store lacks a container's endpoint, it cannot prove that any of the entries is obsolete.
       const isMissing = (endpoint: string) =>
@@ -242,7 +323,7 @@ export class NameSync {
         this.#isUnknown(id) ||
         endpoints.some((endpoint) => isMissing(endpoint.id))
       if (isMember || keepsOthers) written.add(id)
-      if (!this.#updateFile(files, context, container, remote, keepsOthers)) isComplete = false
+      if (!this.#updateFile(files, id, names, keepsOthers)) isComplete = false
       await setImmediate()
     }
     this.#written = written
@@ -252,22 +333,15 @@ export class NameSync {
   /** Updates a container's hosts file. Returns false if the file was busy. */
   #updateFile(
     { hold }: HostsFiles,
-    context: DriverState,
-    container: NamedContainer,
-    remote: ReturnType<typeof remoteContainers>,
+    id: string,
+    { entries, isTaken }: ContainerNames,
     keepsOthers: boolean,
   ): boolean {
-    const entries = entriesFor(context, container, remote)
-    const isTaken = this.#resolvedByDocker(container, entries)
     const { directory } = this.#dependencies.containers
     try {
-      return updateFile(directory.hostsFileOf(container.id), hold, (text) => {
-        if (this.#written === undefined && hasEntries(text)) this.#inherited.add(container.id)
-        return withEntries(text, {
-          entries: entries.slice(0, limits.entries),
-          isTaken,
-          keepsOthers,
-        })
+      return updateFile(directory.hostsFileOf(id), hold, (text) => {
+        if (this.#written === undefined && hasEntries(text)) this.#inherited.add(id)
+        return withEntries(text, { entries, isTaken, keepsOthers })
       })
     } catch (error) {
       const isGone = hasCode(error, 'ENOENT')
@@ -277,127 +351,56 @@ export class NameSync {
     }
   }
 
-  /** Runs a DNS server in exactly the containers that have remote names to resolve. Returns false on a failure. */
-  async #serveAll(context: DriverState): Promise<boolean> {
-    const { sandboxes, docker } = this.#dependencies
-    if (sandboxes === undefined) return true
-    const remote = remoteContainers(context, this.#dependencies.liveness)
-    // A container that is missing from a listing may still exist.
-    const attached = new Set(
-      referrers(context.store, 'endpoint', 'host', context.host).map(({ sandbox }) => sandbox),
-    )
-    const unused = new Set(
-      [...this.#servers].flatMap(([id, { sandbox }]) => (attached.has(sandbox) ? [] : id)),
-    )
+  /** Runs a DNS server in exactly the containers that have names to resolve. Returns false on a failure. */
+  async #serveAll({ store, host }: DriverState): Promise<boolean> {
+    const view = this.#view()
     let isComplete = true
-    for (const listed of docker.containers ?? []) {
-      if (this.#isUnknown(listed.id)) continue
-      const container = this.#known.get(listed.id)
-      const isTaken =
-        container && this.#resolvedByDocker(container, entriesFor(context, container, remote))
-      const tableOf = (field: 'names' | 'laterNames'): NameTable =>
-        container && isTaken ? nameTableOf(context, container, remote, isTaken, field) : new Map()
-      const names = tableOf('names')
-      const isNeeded = this.#inherited.delete(listed.id) || names.size > 0
-      const server = isNeeded
-        ? this.#serverOf(context, sandboxes, listed)
-        : this.#servers.get(listed.id)
-      if (names.size > 0) unused.delete(listed.id)
-      else unused.add(listed.id)
-      await server?.serve(names, tableOf('laterNames')).catch((error) => {
+    for (const { id, name, endpoints } of this.#dependencies.docker.containers ?? []) {
+      const mayBeServed = this.#known.has(id) || this.#inherited.has(id) || this.#servers.has(id)
+      if (this.#isUnknown(id) || !mayBeServed) continue
+      // The namespace of a container that stops may be gone.
+      if (endpoints.length > 0 && endpoints.every((endpoint) => this.#left.has(endpoint.id)))
+        continue
+      const [sandbox] = endpoints.flatMap((one) => store.get('endpoint', one.id)?.sandbox ?? [])
+      await this.#serve(id, sandbox, this.#namesOf(view, id)).catch((error) => {
         isComplete = false
-        unused.delete(listed.id)
         this.#problem ??= {
           code: 'dns-server-failed',
-          container: listed.name,
+          container: name,
           reason: errorMessage(error),
-          sandbox: server.sandbox,
+          sandbox: sandbox ?? this.#servers.get(id)?.sandbox ?? '',
         }
       })
-      if (container !== undefined) await setImmediate()
+      await setImmediate()
     }
-    for (const id of unused) {
-      this.#servers.get(id)?.close()
-      this.#servers.delete(id)
-    }
+    // A container that is missing from a listing may still exist.
+    const attached = new Set(referrers(store, 'endpoint', 'host', host).map((one) => one.sandbox))
+    for (const [id, { sandbox }] of this.#servers) if (!attached.has(sandbox)) this.#close(id)
     return isComplete
   }
 
-  /** Returns a container's server. A restarted container has a new namespace and needs a new server. */
-  #serverOf(
-    { store }: DriverState,
-    sandboxes: Sandboxes,
-    { id, endpoints }: DockerContainer,
-  ): NameServer | undefined {
-    const [sandbox] = endpoints.flatMap(
-      (endpoint) => store.get('endpoint', endpoint.id)?.sandbox ?? [],
-    )
-    const known = this.#servers.get(id)
-    if (sandbox === undefined || sandbox === known?.sandbox) return known
-    known?.close()
-    const server = new NameServer(sandboxes, sandbox)
-    this.#servers.set(id, server)
-    return server
+  /** Brings a container's server up to date. Rejects on failure. */
+  #serve(id: string, sandbox: string | undefined, names: ContainerNames): Promise<void> {
+    return this.#serving.take(id, async () => {
+      const { sandboxes } = this.#dependencies
+      const table = names.tableOf('names')
+      const isNeeded = this.#inherited.delete(id) || table.size > 0
+      // A restarted container has a new namespace and needs a new server.
+      if (sandboxes && sandbox && isNeeded && sandbox !== this.#servers.get(id)?.sandbox) {
+        this.#close(id)
+        if (!this.#scope.signal.aborted) this.#servers.set(id, new NameServer(sandboxes, sandbox))
+      }
+      await this.#servers.get(id)?.serve(table, names.tableOf('laterNames'))
+      if (table.size === 0) this.#close(id)
+    })
   }
 
-  /** Returns a test for whether a lower-case name is left to Docker's DNS server in this container. */
-  #resolvedByDocker(
-    self: NamedContainer,
-    entries: readonly RemoteEntry[],
-  ): (name: string) => boolean {
-    const networks = new Set(self.networks.map(({ id }) => id))
-    const collect = () => {
-      const found = new Set<string>()
-      const moved = new Set(entries.flatMap(({ takenNames }) => takenNames))
-      for (const container of [self, ...this.#described()])
-        for (const network of container.networks)
-          if (networks.has(network.id))
-            // A replaced container may listen on the address of its own name.
-            for (const name of network.names.filter((own) => container === self || !moved.has(own)))
-              found.add(name.toLowerCase()).add(`${name}.${network.name}`.toLowerCase())
-      return found
-    }
-    // Most containers have no remote names to test.
-    let names: ReadonlySet<string> | undefined
-    return (name) => {
-      names ??= collect()
-      return names.has(name)
-    }
+  #close(id: string): void {
+    this.#servers.get(id)?.close()
+    this.#servers.delete(id)
   }
 }
 
-/** Returns the remote containers on the bridges of a container's networks. */
-function entriesFor(
-  { store }: DriverState,
-  { networks }: NamedContainer,
-  remote: ReturnType<typeof remoteContainers>,
-): readonly RemoteEntry[] {
-  return networks.flatMap(({ id }) => {
-    const network = store.get('network', id)
-    const entries = (network && remote.get(network.bridge)) ?? []
-    return network?.subnets6.length === 0
-      ? entries.filter(({ address }) => !address.includes(':'))
-      : entries
-  })
-}
-
-/** Returns a container's remote entries by `NAME` and by `NAME.NETWORK`. The first network with a name wins. */
-function nameTableOf(
-  context: DriverState,
-  container: NamedContainer,
-  remote: ReturnType<typeof remoteContainers>,
-  isTaken: (name: string) => boolean,
-  field: 'names' | 'laterNames',
-): NameTable {
-  const table = new Map<string, readonly string[]>()
-  for (const network of container.networks) {
-    const own = new Map<string, string[]>()
-    const entries = entriesFor(context, { ...container, networks: [network] }, remote)
-    for (const { address, [field]: names } of entries.slice(0, limits.entries))
-      for (const name of names.flatMap((name) => [name, `${name}.${network.name}`]))
-        own.set(name.toLowerCase(), [...(own.get(name.toLowerCase()) ?? []), address])
-    for (const [name, addresses] of own)
-      if (!table.has(name) && !isTaken(name)) table.set(name, addresses)
-  }
-  return table
+function isListed(listed: readonly DockerContainer[] | undefined, endpoint: string): boolean {
+  return listed?.some(({ endpoints }) => endpoints.some(({ id }) => id === endpoint)) === true
 }

@@ -6,6 +6,7 @@ import type { ContainerRecords } from '../container/records.ts'
 import type { DriverContext } from '../context.ts'
 import type { EngineDns } from '../dns/engine-dns.ts'
 import type { NameSync } from '../dns/sync.ts'
+import type { VipRoutes } from '../dns/vip-routes.ts'
 
 /** The state that each call of Docker receives. These methods are safe although Docker waits for the response. */
 export interface CallContext extends DriverContext {
@@ -15,7 +16,8 @@ export interface CallContext extends DriverContext {
   readonly checkTask: (task: Examined) => Promise<void>
   readonly records: Pick<ContainerRecords, 'fixedMacs' | 'ofEndpoint' | 'isOfCompose' | 'projects'>
   readonly engineDns: Pick<EngineDns, 'given' | 'serversOf' | 'prepareCheck' | 'checkInternal'>
-  readonly nameSync: Pick<NameSync, 'prepareNames'>
+  readonly nameSync: Pick<NameSync, 'prepareNames' | 'withdrawNames'>
+  readonly vipRoutes: Pick<VipRoutes, 'join'>
 }
 
 /** A handler for a driver call. `body` is undefined if the request had no body. */

@@ -45,6 +45,8 @@ import type { CallContext } from './call.ts'
 /** The filters of a joining endpoint: those that CreateEndpoint has given it, a hold, or those of its container. */
 type JoinFilters = 'unchanged' | 'hold' | Decision
 
+type JoinRoutes = { readonly StaticRoutes?: readonly object[] }
+
 /** Handles Join: applies the container's filters, waits for the datapath, and returns the container's end. */
 export async function joinCall(context: CallContext, body: unknown): Promise<object> {
   const request = readRequest('Join', requests.join, body)
@@ -72,10 +74,13 @@ export async function joinCall(context: CallContext, body: unknown): Promise<obj
     if (owner.container !== undefined) {
       const repair = typeof filters === 'string' ? undefined : repairOf(owner, filters)
       if (repair !== undefined) context.report(repair)
-      nameSync.prepareNames(network, owner.container, id)
+      await nameSync.prepareNames(network, owner.container, id)
     }
     const routes = proxyRoutes(context, { ...endpoint, sandbox }, network, owner)
-    return { ...joinResponse(context, endpoint, network, link), ...routes }
+    const response: JoinRoutes = { ...joinResponse(context, endpoint, network, link), ...routes }
+    const toVips = context.vipRoutes.join({ ...endpoint, sandbox }, owner.container)
+    if (toVips.length === 0) return response
+    return { ...response, StaticRoutes: [...(response.StaticRoutes ?? []), ...toVips] }
   })
 }
 
@@ -283,11 +288,11 @@ function joinResponse(
 }
 
 /**
- * Handles Leave and responds immediately, because Docker ignores errors. The link stays until DeleteEndpoint.
+ * Handles Leave and waits only for the names, because Docker ignores errors. The link stays until DeleteEndpoint.
  * Deleting it takes tens of milliseconds and would delay Docker, which next moves the container's end back to
  * the host.
  */
-export function leaveCall(context: DriverContext, body: unknown): object {
+export async function leaveCall(context: CallContext, body: unknown): Promise<object> {
   const { EndpointID } = readRequest('Leave', requests.endpointRef, body)
   touchEndpoint(context, EndpointID)
   const { store, warn } = context
@@ -307,6 +312,7 @@ export function leaveCall(context: DriverContext, body: unknown): object {
       })
     if (!canWait) await unbinding
   })
+  await context.nameSync.withdrawNames(EndpointID)
   return {}
 }
 

@@ -67,6 +67,8 @@ export interface SandboxState {
   }[]
   /** The destinations of the default routes, and of all other routes through a gateway. */
   readonly gatewayRoutes: readonly string[]
+  /** The IPv4 next hop of the default route. */
+  readonly defaultGateway: string | undefined
 }
 
 /** Reads a container's network namespace. @throws LinkError */

@@ -6,6 +6,7 @@ import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
+import { isVipRoute } from '../dns/vip-routes.ts'
 import type { ReadSandbox, SandboxState, Snapshot, Symptom } from './finding.ts'
 
 /** Reads the namespace of each container for which `isDue` is true, and returns the problems. */
@@ -89,7 +90,9 @@ function problemOf(
   const subnets = isIpv6(address) ? network.subnets6 : network.subnets
   if (!subnets.some(({ gateway }) => gateway !== undefined)) return undefined
   // A VPN client may replace the default route with two halves, or with a route to its server alone.
-  const hasRoute = state.gatewayRoutes.some((dst) => isIpv6(dst) === isIpv6(address))
+  const hasRoute = state.gatewayRoutes.some(
+    (dst) => isIpv6(dst) === isIpv6(address) && !isVipRoute(dst),
+  )
   return hasRoute ? undefined : { code: 'container-route-missing', container }
 }
 

@@ -40,6 +40,8 @@ export function sandboxReader(enter: Sandboxes['enter']): ReadSandbox {
         gatewayRoutes: routes.flatMap(({ dst, gateway }) =>
           gateway !== undefined || /\/[01]$/.test(dst) ? dst : [],
         ),
+        // The kernel lists the route with the lowest metric first.
+        defaultGateway: routes.find(({ dst }) => dst === '0.0.0.0/0')?.gateway,
       }
     } catch (error) {
       // Docker unmounts the namespace before it deletes the file.

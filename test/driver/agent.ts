@@ -91,6 +91,7 @@ export function fakeAccess(links: FakeLinks, root: string): ContainerAccess {
     hostsFiles: { root, hold: () => false },
     sandboxes: { enter: (_, work) => work(), nft: async () => ({ code: 0, stderr: '' }) },
     readSandbox: () => 'gone',
+    openRoutes: () => ({ routes: () => [], setRoute() {}, removeRoute() {}, close() {} }),
     sandboxLinks: new FakeSandboxLinks(),
   }
 }
@@ -206,7 +207,8 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
       prepareCheck: async () => {},
       checkInternal() {},
     },
-    nameSync: { prepareNames() {} },
+    nameSync: { prepareNames: async () => {}, withdrawNames: async () => {} },
+    vipRoutes: { join: () => [] },
     report: () => {},
     warn: () => {},
   }

@@ -116,6 +116,7 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
     const names = new NameSync(scope, {
       state: context,
       liveness: new FakeLiveness(),
+      linkEvents: { watch: () => () => {} },
       docker,
       containers: engine.records(scope, docker, context, engine.root),
       files: { root: engine.root, hold: () => false },
@@ -235,7 +236,7 @@ test('a container has remote names before it starts, except those that its engin
   h1.engine.add(dockerId(10), 'web-1', networks.h1, '', ['web'])
   const stored = JSON.parse(readFileSync(h1.engine.file(dockerId(10), 'config.v2.json'), 'utf8'))
   if (network !== undefined)
-    h1.names.prepareNames(network, readContainer(dockerId(10), stored), dockerId(110))
+    await h1.names.prepareNames(network, readContainer(dockerId(10), stored), dockerId(110))
   const text = h1.engine.hosts(dockerId(10))
   t.regex(text, /10\.7\.0\.21 db /)
   t.regex(text, /10\.7\.0\.20 web-2 [0-9a-f]{12} #/, 'the local engine resolves the name web')
@@ -250,7 +251,7 @@ test('names are restored while Docker rebuilds the file, but a removed one does 
     const id = await h1.run(number, `web${number}`)
     const stored = JSON.parse(readFileSync(h1.engine.file(id, 'config.v2.json'), 'utf8'))
     if (network !== undefined)
-      h1.names.prepareNames(network, readContainer(id, stored), dockerId(number + 100))
+      await h1.names.prepareNames(network, readContainer(id, stored), dockerId(number + 100))
     return id
   }
   const rebuild = async (id: string) => {

@@ -101,6 +101,7 @@ test('the address and route inside a container are checked, except under gVisor'
   const inside = (addresses: string[], gatewayRoutes: string[]) => ({
     interfaces: [{ mac, isUp: true, addresses }],
     gatewayRoutes,
+    defaultGateway: undefined,
   })
   const { fake, problems } = await start(t)
   fake.sandbox = inside([], [])

@@ -27,7 +27,7 @@ for (const [code, isRemoved] of Object.entries({
       (path) => {
         if (reads++ > 0) return failing(path)
         queueMicrotask(() => probed.emit())
-        return { interfaces: [], gatewayRoutes: [] }
+        return { interfaces: [], gatewayRoutes: [], defaultGateway: undefined }
       },
     )
     await new Promise<void>((resolve) => probed.watch(resolve))

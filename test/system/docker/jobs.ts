@@ -48,6 +48,8 @@ export const jobs: readonly Job[] = [
   { files: filesOf('fault-table-hosts'), shards: ['faults'] },
   { files: filesOf('write-back'), shards: ['faults'] },
   { files: filesOf('replace-host'), shards: ['faults'] },
+  { files: filesOf('vip-names'), shards: ['faults'] },
+  { files: filesOf('vip-names'), shards: ['optional'], ...against('docker', 'sid') },
   { files: filesOf('label-at-boot'), shards: ['faults'] },
   { files: filesOf('label-faults'), shards: ['faults'] },
   { files: filesOf('real-timers'), shards: ['faults'] },
