@@ -154,7 +154,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   })
   new ServiceWatch(scope, { store, docker, engine })
   new LocalTasks(scope, { store, host, docker })
-  new Membership(scope, { state, docker, containers, readGateway: () => undefined })
+  new Membership(scope, { state, docker, containers, readSandbox })
   new Readiness(scope, { state, docker, records: containers.records })
   followHostPeers(scope, state, links)
   followSharedLists(scope, state)

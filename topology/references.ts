@@ -1,6 +1,7 @@
 /** The index keys (marks) of an object: the objects that it references and the values that it claims exclusively. */
 
 import { canonicalAddress, isIpv6, subnetOf } from './cidr.ts'
+import { isOfService } from './generated.ts'
 import type {
   BridgePort,
   Condition,
@@ -91,6 +92,11 @@ export function labelPoolMark(bridge: string): string {
 /** Returns the mark of the pool members whose container has an endpoint. */
 export function servedMark(endpoint: string): string {
   return `served by ${endpoint}`
+}
+
+/** Returns the mark of the manual VIPs and members that have an address, unless a running container's endpoint has. */
+export function reservedMark(address: string): string {
+  return `reserved ${canonicalAddress(address)}`
 }
 
 /** Returns the mark of a network's endpoints that have a policy. */
@@ -393,7 +399,9 @@ function plainMarksOf({ kind, value }: Entry): readonly string[] {
   if (kind === 'pool') return subnetMarks(kind, value.subnet)
   if (kind === 'natShare') return [natZoneMark(value.zone)]
   if (kind === 'balancerPool') return value.label ? [labelPoolMark(value.label.bridge)] : []
-  if (kind === 'poolMember') return value.endpoint ? [servedMark(value.endpoint)] : []
+  if (kind === 'poolMember' && value.endpoint) return [servedMark(value.endpoint)]
+  if (kind === 'poolMember' || kind === 'vip')
+    return isOfService(value.pool) ? [] : [reservedMark(value.address)]
   if (kind === 'network')
     return [
       ...[...value.subnets, ...value.subnets6].flatMap(({ subnet }) => subnetMarks(kind, subnet)),

@@ -3,6 +3,7 @@
  * could not, follows the names of manual members, and deletes the pools that have stayed empty.
  */
 import { displayName } from '../../names/names.ts'
+import { vipLabels } from '../../names/option-names.ts'
 import type { Problem } from '../../problems/index.ts'
 import type { Findings } from '../../runtime/health.ts'
 import { idle } from '../../runtime/loop.ts'
@@ -42,8 +43,10 @@ export interface MembershipDependencies {
   readonly state: Pick<DriverState, 'store' | 'host'>
   readonly docker: DockerMirror
   readonly containers: Pick<Containers, 'records' | 'inspections' | 'examiner'>
-  /** Returns the IPv4 next hop of the default route in a container's namespace. */
-  readonly readGateway: (sandbox: string) => string | undefined
+  /** Reads the IPv4 next hop of the default route in a container's namespace. */
+  readonly readSandbox: (
+    sandbox: string,
+  ) => { readonly defaultGateway: string | undefined } | 'gone' | 'inaccessible'
 }
 
 /** A running container with its endpoints in the store. */
@@ -131,6 +134,7 @@ export class Membership {
       const label = readVipLabel(record, containers.records)
       if (label === undefined || label === 'unknown') return label
       const gateway = label.ports.length === 0 ? undefined : this.#gatewayOf(running)
+      if (gateway === 'unknown') return gateway
       await this.#write((draft) => {
         for (const { id } of endpoints)
           joinPool(draft, id, { ...label, isPublishing: id === gateway })
@@ -145,11 +149,19 @@ export class Membership {
   }
 
   /** Only Docker's choice of the default route shows through which of several networks a container replies. */
-  #gatewayOf({ record, endpoints }: Running): string | undefined {
-    const { state, readGateway } = this.#dependencies
+  #gatewayOf({ record, endpoints }: Running): string | 'unknown' | undefined {
+    const { state, readSandbox } = this.#dependencies
     const sole = soleGatewayOf(state.store, record)
     if (sole !== undefined) return sole
-    const nextHop = readGateway(endpoints[0]?.sandbox ?? '')
+    const sandbox = readSandbox(endpoints[0]?.sandbox ?? '')
+    if (sandbox === 'gone') return 'unknown'
+    if (sandbox === 'inaccessible')
+      throw new DriverError(
+        'NOT_READY',
+        `midonet: label ${vipLabels.publish}: the agent cannot read the container's routes; give it only one ` +
+          'network that is not internal',
+      )
+    const nextHop = sandbox.defaultGateway
     return endpoints.find((endpoint) => {
       const network = state.store.get('network', endpoint.network)
       return network && canPublish(network) && gatewaysFor(network, endpoint).ipv4 === nextHop

@@ -61,6 +61,7 @@ import { benchNodeLoss, benchPlugin, benchSwarm } from './swarm.ts'
 import { benchTls } from './tls.ts'
 import { benchTrace } from './trace.ts'
 import { benchVipRate, benchVipUpcalls } from './vip-hosts.ts'
+import { benchVipLabel } from './vip-label.ts'
 import { benchVtep } from './vtep.ts'
 import { workloads } from './workloads.ts'
 
@@ -127,6 +128,7 @@ const benches: readonly Bench[] = [
   { names: ['vip-hosts', 'vip-upcalls'], needs: ['packages'], run: benchVipUpcalls },
   { names: ['vip-hosts', 'vip-rate'], needs: ['packages'], run: benchVipRate },
   { names: ['vip-hosts', 'vip-ipvs'], needs: ['packages', 'ipvs'], run: benchVipCost },
+  { names: ['vip-label'], needs: ['packages', 'conda-compose'], run: benchVipLabel },
   { names: ['swarm', 'plugin'], needs: ['packages', 'plugin'], run: benchPlugin },
   { names: ['swarm'], needs: ['packages', 'plugin'], run: benchSwarm },
   { names: ['swarm', 'node-loss'], needs: ['packages', 'plugin'], run: benchNodeLoss },

@@ -23,7 +23,10 @@ function fileOf(hostname: string): string {
       'org.midonet.egress': 'none',
     },
   }
-  return JSON.stringify({ services: { web }, networks: { default: { name: 'lan', external: true } } })
+  return JSON.stringify({
+    services: { web },
+    networks: { default: { name: 'lan', external: true } },
+  })
 }
 
 export class ReplicatedService {

@@ -132,7 +132,9 @@ export class Replicas {
     if (lacking.length > 0) return lacking
     const unresolved = canResolve ? await this.#resolve() : []
     if (unresolved.length > 0) return unresolved
-    const rounds = this.#callers().flatMap((caller) => ports.map((port) => this.#round(caller, port)))
+    const rounds = this.#callers().flatMap((caller) =>
+      ports.map((port) => this.#round(caller, port)),
+    )
     return (await Promise.all(rounds)).flat()
   }
 

@@ -74,7 +74,9 @@ export async function soak(t: ExecutionContext, settings: Settings): Promise<voi
   t.log(`${sum('first')} first packets of containers have arrived and were judged`)
   t.log(`${sum('outages')} outages were checked for open and new connections`)
   t.log(`${sum('balanced')} of those new connections went through a VIP`)
-  t.log(`members by label have answered ${sum('answered')} requests, and left ${sum('reused')} addresses to strangers`)
+  t.log(
+    `members by label have answered ${sum('answered')} requests, and left ${sum('reused')} addresses to strangers`,
+  )
   t.log(`flows listed ${sum('listed')} sampled connections, and named a gap for ${sum('gaps')}`)
   t.log([...new Set(names)].map(count).join(', '))
   t.deepEqual(failures, [])

@@ -1,7 +1,7 @@
 /** A VIP by label whose members run on three hosts. */
 import test from 'ava'
-import { publishedPort, ReplicatedService } from '../../lab/docker/replicated-service.ts'
 import { Client, failed } from '../../lab/docker/replicas.ts'
+import { publishedPort, ReplicatedService } from '../../lab/docker/replicated-service.ts'
 import { eventually } from '../../wait.ts'
 
 test('an update loses no request, and only a dead host loses its member', async (t) => {

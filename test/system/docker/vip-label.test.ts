@@ -148,7 +148,10 @@ test('a wrong or conflicting label is refused with a remedy', async (t) => {
   ]
   for (const [expected, ...flags] of cases) t.regex(await refusal('xx', net, ...flags), expected)
   const internal = await network(t, '--internal')
-  t.regex(await refusal('xx', internal, vip('x'), publish('9002:80')), /default route.*not internal/)
+  t.regex(
+    await refusal('xx', internal, vip('x'), publish('9002:80')),
+    /default route.*not internal/,
+  )
   t.is((await engine.objects('poolMember')).length, 1)
   await eventually(t, problems, '')
 })
@@ -233,8 +236,8 @@ test('a manual member follows its container, or the replicas of its service', as
   await serve('w2', net, ...shop)
   await serve('foreign', net, ...serviceFlags('blog', 'web'))
   await eventually(t, answers, 'solo w1 w2')
-  const listed = await cli('load-balancer lb pool p list member')
-  t.regex(listed, /container shop\/web .*replicas [\d.]+$/m)
+  const listed = await engine.midonet('cli', '--json', '-e', 'load-balancer lb pool p list member')
+  t.regex(listed.stdout, /"container":"shop\/web"[^}]*"replicas":"[\d.]+"/)
 
   await engine.mustDocker('kill', 'solo', 'w1')
   for (const name of ['s1', 's2']) await serve(name, net)
