@@ -10,6 +10,8 @@ import type { Source } from '../runtime/trigger.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { DeadHosts } from '../topology/liveness.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
+import { Membership } from './balance/membership.ts'
+import { Readiness } from './balance/readiness.ts'
 import { handleCni } from './cni/cni.ts'
 import { type Containers, startContainers } from './container/containers.ts'
 import type { Examined } from './container/examined.ts'
@@ -21,6 +23,7 @@ import { EngineDns } from './dns/engine-dns.ts'
 import { type HostsFiles, NameSync } from './dns/sync.ts'
 import { Takeovers } from './dns/takeovers.ts'
 import { answerUnrouted } from './dns/unrouted-proxy.ts'
+import { type OpenRoutes, VipRoutes } from './dns/vip-routes.ts'
 import type { DockerClient } from './engine/docker.ts'
 import { KnownEngine } from './engine/known-engine.ts'
 import { DockerMirror } from './engine/mirror.ts'
@@ -55,6 +58,7 @@ export interface ContainerAccess {
   /** The namespaces in which the DNS servers for those names run. */
   readonly sandboxes: Sandboxes
   readonly readSandbox: ReadSandbox
+  readonly openRoutes: OpenRoutes
   /** The interfaces that other drivers have given to containers. */
   readonly sandboxLinks: SandboxLinks
 }
@@ -127,6 +131,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     files,
     sandboxes,
     liveness,
+    linkEvents: links,
     passMs,
   })
   new Takeovers(scope, state, liveness)
@@ -149,6 +154,8 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   })
   new ServiceWatch(scope, { store, docker, engine })
   new LocalTasks(scope, { store, host, docker })
+  new Membership(scope, { state, docker, containers, readSandbox })
+  new Readiness(scope, { state, docker, records: containers.records })
   followHostPeers(scope, state, links)
   followSharedLists(scope, state)
   followStoredLists(scope, state, names)
@@ -165,6 +172,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     records,
     engineDns,
     nameSync,
+    vipRoutes: new VipRoutes(scope, state, docker, access.openRoutes),
     hasRemovedSandbox,
     isDockerStarting: () => docker.mayBeStarting,
     checkTask: (task: Examined) => checkTask({ store, client }, task),

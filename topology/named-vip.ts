@@ -1,6 +1,6 @@
 /**
- * The VIP of a service: one address for all TCP and UDP ports of its replicas on a network. A Swarm service has one, and
- * so have the containers that share a value of the label `org.midonet.vip`.
+ * The VIP of a service: one address for all TCP and UDP ports of its replicas on a network. A Swarm service has one,
+ * and so have the containers that share a value of the label `org.midonet.vip`.
  *
  *   router ── loadBalancer ── vip `<pool>:tcp`, `<pool>:udp`
  *                  └── balancerPool `swarm:<service>:<network>` or `label:<digest>` ── a member for each container

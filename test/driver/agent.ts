@@ -92,6 +92,7 @@ export function fakeAccess(links: FakeLinks, root: string): ContainerAccess {
     hostsFiles: { root, hold: () => false },
     sandboxes: { enter: (_, work) => work(), nft: async () => ({ code: 0, stderr: '' }) },
     readSandbox: () => 'gone',
+    openRoutes: () => ({ routes: () => [], setRoute() {}, removeRoute() {}, close() {} }),
     sandboxLinks: new FakeSandboxLinks(),
   }
 }
@@ -201,6 +202,7 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
       fixedMacs: new Set(),
       ofEndpoint: () => undefined,
       isOfCompose: () => undefined,
+      originOf: () => undefined,
       projects: new Projects({ present: () => [], onChange() {}, warn() {} }),
     },
     engineDns: {
@@ -209,7 +211,8 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
       prepareCheck: async () => {},
       checkInternal() {},
     },
-    nameSync: { prepareNames() {} },
+    nameSync: { prepareNames: async () => {}, withdrawNames: async () => {} },
+    vipRoutes: { join: () => [] },
     report: () => {},
     warn: () => {},
   }

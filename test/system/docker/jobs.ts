@@ -8,6 +8,7 @@ const filesOf = (...names: string[]) => names.map((name) => `system/docker/${nam
 const bundle = (...names: string[]) => ({ files: filesOf(...names), isBundled: true })
 
 export const jobs: readonly Job[] = [
+  { files: ['system/docker/vip-label'], shards: ['features'] },
   { ...bundle('docker', 'observe'), shards: ['default'] },
   { ...bundle('life-cycle', 'compose', 'publish'), shards: ['features'] },
   {
@@ -49,6 +50,8 @@ export const jobs: readonly Job[] = [
   { ...bundle('vip-ports'), shards: ['faults'] },
   { files: filesOf('write-back'), shards: ['faults'] },
   { files: filesOf('replace-host'), shards: ['faults'] },
+  { files: filesOf('vip-names'), shards: ['faults'] },
+  { files: filesOf('vip-names'), shards: ['optional'], ...against('docker', 'sid') },
   { files: filesOf('label-at-boot'), shards: ['faults'] },
   { files: filesOf('label-faults'), shards: ['faults'] },
   { files: filesOf('real-timers'), shards: ['faults'] },
