@@ -1,6 +1,8 @@
 /** The host ports that VIPs publish. */
 import type { Vip } from './model.ts'
 import { namedVipOf } from './named-vip.ts'
+import { servedMark } from './references.ts'
+import { marked, referrers } from './referrers.ts'
 import type { Reader } from './store/store.ts'
 
 /** A host port of a VIP. It covers all IPv4 addresses of each host. */
@@ -28,6 +30,15 @@ export function listVipPorts(reader: Reader): readonly VipPort[] {
       return { key: vipPortKey(id, protocol, hostPort), vip, router, protocol, hostPort }
     })
   })
+}
+
+/** Returns the ports of a container that VIPs publish, if it is a member by its label or its name. */
+export function portsBehindVips(reader: Reader, endpoint: string) {
+  return marked(reader, 'poolMember', servedMark(endpoint)).flatMap((member) =>
+    referrers(reader, 'vip', 'balancerPool', member.pool).flatMap(({ protocol, published = [] }) =>
+      published.map(({ port }) => ({ port: member.port || port, protocol, hostAddress: '' })),
+    ),
+  )
 }
 
 /** Returns a VIP as a phrase for messages, such as `VIP api`. */

@@ -158,7 +158,14 @@ export function unknownName(
   name: string,
   { selector }: NameSources,
 ): TracePacketError {
-  const all = [...selector.suggestions(), ...reader.list('vip').flatMap((vip) => vip.name ?? [])]
+  const labels = reader.list('balancerPool').flatMap(({ label }) => label?.name ?? [])
+  if (labels.includes(name))
+    return new TracePacketError(`${name} is a VIP; specify a client as the source`)
+  const all = [
+    ...selector.suggestions(),
+    ...labels,
+    ...reader.list('vip').flatMap((vip) => vip.name ?? []),
+  ]
   const kind = selector.find(name, ['network', 'project'])?.kind
   if (kind) return new TracePacketError(`${name} is a ${kind}; specify one of its containers`)
   const suggestion = closest(name, [...all.filter((other) => other !== name), 'outside', 'host'])

@@ -37,6 +37,7 @@ import {
   type Path,
   withUnchecked,
 } from './path.ts'
+import { findVipAnywhere, resolveVip } from './vip-name.ts'
 
 /** An external address of each family. RFC 5737 and RFC 3849 reserve them for documentation. */
 const outsideAddresses = ['203.0.113.1', '2001:db8:ffff::1'] as const
@@ -218,6 +219,9 @@ async function findDestination(
   source: Party,
 ): Promise<Party> {
   const { reader, hostId } = dependencies
+  const resolved = resolveVip(reader, name, directory, source.ends)
+  const vips = name.includes('/') ? findVipAnywhere(reader, name) : resolved
+  if (vips.length > 0) return { kind: 'named', ends: vips }
   const ends = name === '' ? [] : findEnds(reader, name, directory, 'destination')
   checkOneProject(reader, name, directory, source.ends)
   if (ends.length > 0) return { kind: parseAddress(name) === undefined ? 'named' : 'address', ends }
@@ -234,6 +238,8 @@ async function findDestination(
     if (mappings.length > 0 || name !== '')
       return partyOf('host', addressesOfHost(dependencies, host, mappings))
   }
+  const distant = findVipAnywhere(reader, name)
+  if (distant.length > 0) return { kind: 'named', ends: distant }
   const byDns = findDnsName(dependencies, directory, name, source)
   // The name of a container may have dots too.
   if (byDns !== undefined && !(await isOtherContainer(directory, name))) return byDns

@@ -4,6 +4,7 @@ import type { Service } from '../driver/container/record.ts'
 import type { Selector } from '../driver/container/select.ts'
 import { networksAround } from '../driver/model/policy/peers.ts'
 import type { RecentContainers } from '../policy/recent.ts'
+import { isOfSwarm } from '../topology/generated.ts'
 import { outdatedHosts } from '../topology/host-format.ts'
 import type { DockerName, Network } from '../topology/model.ts'
 import { namedVipsOn } from '../topology/named-vip.ts'
@@ -29,14 +30,14 @@ const withName = indexed(({ names, otherNames = [] }: DockerName) =>
   [...names, ...otherNames].map((name) => name.toLowerCase()),
 )
 
-/** Names the container or the Swarm service at the other end. `own` is the network of the list. */
+/** Names the container or the VIP at the other end. `own` is the network of the list. */
 export function nameNeighbor(
   dependencies: NeighborDependencies,
   own: Network,
   { endpoint, other, address }: Ends,
 ): Neighbor | undefined {
   const { recent, selector } = dependencies
-  if (other === undefined) return nameVip(recent, own, address)
+  if (other === undefined) return nameVip(dependencies, endpoint, own, address)
   const network = recent.network(recent.endpoint(other)?.network ?? '')
   if (network === undefined) return undefined
   const [networkName = ''] = recent.names(network.id)
@@ -92,14 +93,25 @@ function bridgesOfNamesakes(
     .flatMap(({ id }) => recent.network(recent.endpoint(id)?.network ?? '')?.bridge ?? [])
 }
 
-function nameVip(recent: RecentContainers, own: Network, address: string): Neighbor | undefined {
-  for (const network of networksAround(recent.reader, own)) {
+function nameVip(
+  dependencies: NeighborDependencies,
+  endpoint: string,
+  own: Network,
+  address: string,
+): Neighbor | undefined {
+  const { recent } = dependencies
+  for (const network of [own, ...networksAround(recent.reader, own)]) {
     const vip = namedVipsOn(recent.reader, network).find((named) => named.address === address)
     if (vip === undefined) continue
+    const name = vip.names[0] ?? ''
+    const isHidden = recent.endpoint(endpoint)?.nameScope?.services?.includes(name) === true
+    const named = isOfSwarm(vip.pool)
+      ? undefined
+      : nameService(dependencies, endpoint, vip, network.id)
     return {
-      name: vip.names[0] ?? '',
+      ...(named ?? { name }),
       network: recent.names(network.id)[0] ?? '',
-      needsNetwork: vip.bridge !== own.bridge,
+      needsNetwork: vip.bridge !== own.bridge || (named === undefined && isHidden),
     }
   }
   return undefined

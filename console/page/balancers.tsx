@@ -26,7 +26,7 @@ interface BalancerProps {
 }
 
 /** Renders the page. */
-export function Balancers({ view: { topology } }: PageProps) {
+export function Balancers({ view: { topology, hosts } }: PageProps) {
   const [propose, review] = useReview(topology)
   const { balancers, routers } = topology
   // A router has at most one load balancer.
@@ -46,6 +46,16 @@ export function Balancers({ view: { topology } }: PageProps) {
         container, add the container as a member here. A Compose service needs only the label{' '}
         <code>org.midonet.vip</code>.
       </p>
+      {hosts.flatMap(({ name, report }) =>
+        // A report has only the texts of its problems (`vip-port-taken`).
+        (report?.problems ?? [])
+          .filter((problem) => /^VIP .* is not published on this host/.test(problem))
+          .map((problem) => (
+            <p class="notice bad" key={`${name} ${problem}`}>
+              <strong>{name}:</strong> {problem}
+            </p>
+          )),
+      )}
       {balancers.length === 0 && (
         <p class="empty">
           No load balancers exist.{routers.length === 0 ? ' Create a network first.' : ''}

@@ -32,6 +32,7 @@ export function serviceSourcesOf(
     ofEndpoint,
     rememberedOf: () => ({}),
     amendedOf: () => ({}),
+    originOf: () => 'user' as const,
     projects: { servicesOf: () => [] },
   }
   const selector = selectorOf(store, names)

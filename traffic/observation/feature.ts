@@ -1,4 +1,5 @@
 /** Observe mode and `midonet policy suggest` as a feature of the agent. */
+
 import { join } from 'node:path'
 import { observationRoutes } from '../../api/policy.ts'
 import type { Core, Feature } from '../../core/core.ts'
@@ -6,6 +7,7 @@ import { composeNetworkOf } from '../../driver/container/record.ts'
 import { hostAddressesOf } from '../../driver/model/policy/host-peers.ts'
 import type { DnsFeature } from '../../policy/dns/feature.ts'
 import type { Scope } from '../../runtime/scope.ts'
+import { portsBehindVips } from '../../topology/vip-port.ts'
 import type { TrafficFeature } from '../feature.ts'
 import type { FlowsFeature } from '../history/feature.ts'
 import { listPlanner } from '../plan/suggested.ts'
@@ -59,7 +61,11 @@ export function startObservations(
     },
     settingsOf(endpoint) {
       const container = containers.records.ofEndpoint(endpoint)
-      return container && settingsOf(container, isMidonet)
+      const found = container && settingsOf(container, isMidonet)
+      const vipPorts = (container?.networks ?? []).flatMap((one) =>
+        portsBehindVips(core.store, one.endpoint ?? ''),
+      )
+      return found && { ...found, ...(vipPorts.length > 0 && { vipPorts }) }
     },
     searchOf,
     leaksQueries: () => core.engineDns.leaksQueries(),

@@ -11,6 +11,10 @@ import {
 } from '../../names/option-names.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
 
+const portsSchema = z
+  .array(z.object({ port: z.number(), protocol: z.string(), hostAddress: z.string() }))
+  .optional()
+
 /** The stored form of the settings. */
 export const settingsSchema = z.object({
   /** The creation time of the container. The newest container of a service shows its current file. */
@@ -19,13 +23,13 @@ export const settingsSchema = z.object({
   dnsServers: z.array(z.string()),
   /** The version of Compose, if that has created the container. Some builds leave it empty. */
   compose: z.string().optional(),
-  /** The files that Compose has loaded. This and the next three fields are absent from the records of 0.3.0. */
+  /** The files that Compose has loaded. This and the next four fields are absent from the records of 0.3.0. */
   files: z.array(z.string()).optional(),
   isOneOff: z.boolean().optional(),
   isOfSwarm: z.boolean().optional(),
-  published: z
-    .array(z.object({ port: z.number(), protocol: z.string(), hostAddress: z.string() }))
-    .optional(),
+  published: portsSchema,
+  /** The ports that VIPs publish. */
+  vipPorts: portsSchema,
   hasGroupsLabel: z.boolean(),
   /** `options` has the keys of the endpoint's options that would defeat the suggested labels. */
   networks: z.array(

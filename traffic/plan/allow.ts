@@ -68,8 +68,14 @@ export function addAllowance(
   }
   const need = needOf(own.service, direction, word)
   const others = need.other ? [need.other] : findOthers(draft, own, need)
-  // An alias that several services have may be covered for only some of them.
-  const other = others.length === 1 ? others[0] : undefined
+  const { peer: named } = need.entry
+  const isVip = others.some(({ service }) =>
+    service.attachments.some(
+      ({ vipNames }) => named.kind === 'container' && vipNames?.includes(named.name),
+    ),
+  )
+  // An alias that several services have may be covered for only some of them, and a member's name lacks its VIP.
+  const other = others.length === 1 && !isVip ? others[0] : undefined
   reject(own, direction, own.add({ ...need, other }, 'requested'))
   for (const peer of others) addMirror(draft, own, need, peer)
 }

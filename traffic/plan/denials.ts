@@ -3,6 +3,7 @@ import type { Flow, FlowContainer } from '../../api/inspect-view.ts'
 import type { Denial } from '../../api/plan.ts'
 import { findOtherServer } from '../../policy/decision.ts'
 import { addressOf, hostCidr, isWithin } from '../../topology/cidr.ts'
+import { isOfSwarm } from '../../topology/generated.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { namedVipsOn } from '../../topology/named-vip.ts'
@@ -14,6 +15,8 @@ import {
 } from '../../topology/policy/entry.ts'
 import { dnsProxyAddress, dnsProxyAddress6, dockerResolver } from '../../topology/policy/list.ts'
 import { isPublic } from '../../topology/policy/ranges.ts'
+import { endpointOfMember } from '../../topology/pool-member.ts'
+import { referrers } from '../../topology/referrers.ts'
 import { vipsAt } from '../../trace/packet.ts'
 import { compare, entriesOf, isListable, isListableName } from '../entries.ts'
 import type { Neighbor } from '../neighbor-spelling.ts'
@@ -167,20 +170,22 @@ function endOf(
   return { service, container: name, attachment: former }
 }
 
-/** Finds the server behind a published port or a VIP of Swarm, which a denied request has not reached. */
+/** Finds the server behind a published port or a service's VIP, which a denied request has not reached. */
 function findHidden(services: Services, line: Line): Other | undefined {
   const { store, hostId } = services.sources
   const { dst, port, protocol, ingressEntry } = line
   const vip = findVip(services, dst)
   const host = endOf(services, line.from, line.src, line.fromContainer)?.service.host ?? hostId
-  const isServer = ({ id, network, publications, host: own }: Endpoint) =>
-    vip === undefined
-      ? own === host &&
-        publications.some(
-          (one) => one.hostPort === port && one.protocol === protocol && isAt(one.hostAddress, dst),
-        )
-      : network === vip.network.id && store.get('dockerName', id)?.names.includes(vip.name)
-  const endpoint = (vip ?? ingressEntry) && store.list('endpoint').find(isServer)
+  const isServer = ({ publications, host: own }: Endpoint) =>
+    own === host &&
+    publications.some(
+      (one) => one.hostPort === port && one.protocol === protocol && isAt(one.hostAddress, dst),
+    )
+  const endpoint = vip
+    ? referrers(store, 'poolMember', 'balancerPool', vip.pool)
+        .map((member) => endpointOfMember(store, member))
+        .find(Boolean)
+    : ingressEntry && store.list('endpoint').find(isServer)
   const service = endpoint && services.ofEndpoint(endpoint.id)
   return service ? { service } : undefined
 }
@@ -234,20 +239,36 @@ function connectionNeeds(services: Services, lack: Lack): readonly Need[] {
   return entries.map((entry) => ({ ...need, entry }))
 }
 
-function findVip({ sources: { store } }: Services, address: string) {
-  for (const network of store.list('network')) {
-    const name = namedVipsOn(store, network).find((vip) => vip.address === address)?.names[0]
-    if (name !== undefined) return { name, network }
+/** The hosts have their own objects for a network, so those of `owner` come first. */
+function findVip({ sources: { store } }: Services, address: string, owner?: Service) {
+  if (vipsAt(store.list('vip'), address).length === 0) return undefined
+  const own = owner?.attachments.map(({ network }) => network) ?? []
+  for (const network of [...own, ...store.list('network')]) {
+    const vip = namedVipsOn(store, network).find((one) => one.address === address)
+    if (vip !== undefined) return { ...vip, network }
   }
   return undefined
 }
 
-/** Names the VIP of a Swarm service. */
+/** Names the VIP of a service. See neighbor.ts. */
 function nameVip(services: Services, owner: Service, address: string): Neighbor | undefined {
-  const { name, network } = findVip(services, address) ?? {}
-  if (name === undefined || network === undefined) return undefined
-  const needsNetwork = owner.attachments.every((own) => own.network.bridge !== network.bridge)
-  return { name, network: services.sources.names.get(network.id) ?? '', needsNetwork }
+  const { names, selector } = services.sources
+  const vip = findVip(services, address, owner)
+  if (vip === undefined) return undefined
+  const { name, project, network } = vip
+  const place = {
+    network: names.get(network.id) ?? '',
+    needsNetwork: owner.attachments.every((own) => own.network.bridge !== network.bridge),
+  }
+  if (isOfSwarm(vip.pool)) return { ...place, name: vip.names[0] ?? name }
+  if (project === undefined)
+    return {
+      ...place,
+      name,
+      needsNetwork: place.needsNetwork || services.hides(owner.project, name),
+    }
+  const isOwn = project === owner.project && selector.isNetworkOf(project, network.id)
+  return { ...place, name, ...(!isOwn && { project }) }
 }
 
 /** An entry that a list lacks, with all lines that need it. */

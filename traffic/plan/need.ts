@@ -196,7 +196,7 @@ export function isNamed(
     return isByService && (isOwn || (project ?? peer.network) !== undefined)
   return candidates.some(
     (one) =>
-      (isByService || one.names.includes(peer.name)) &&
+      (isByService || one.names.includes(peer.name) || one.vipNames?.includes(peer.name)) &&
       (peer.network === undefined
         ? isOnBridge(owner, one)
         : one.networkName.toLowerCase() === peer.network && isAround(owner, one)),

@@ -9,6 +9,7 @@ import {
   type PolicyEntry,
   parseEntry,
 } from '../../topology/policy/entry.ts'
+import { portsBehindVips } from '../../topology/vip-port.ts'
 import { fullNote, listFor } from '../entries.ts'
 import { egressOf, type Observation, type ServiceRecord } from '../observation/observation.ts'
 import { remarksOn } from '../observation/remarks.ts'
@@ -61,6 +62,12 @@ export function publishedOf(
   )
 }
 
+function withVipPorts({ services, service }: DraftService, { published, records }: Observed) {
+  const running = services.endpointsOf(service)
+  const ports = running.flatMap(({ id }) => portsBehindVips(services.sources.store, id))
+  return [...published, ...(running.length > 0 ? ports : (latestSettings(records)?.vipPorts ?? []))]
+}
+
 /** Gives a service both lists, with the entries that allow what it has done. */
 export function addObserved(own: DraftService, observed: Observed): void {
   const { records, needOf } = observed
@@ -68,7 +75,7 @@ export function addObserved(own: DraftService, observed: Observed): void {
   const all = (set: 'ingress' | 'lookups') => records.flatMap((record) => [...record[set]])
   const servers = records.flatMap(egressOf)
   for (const { code, message } of remarksOn(records)) own.note(code, message)
-  addPublished(own, observed.published, all('ingress'))
+  addPublished(own, withVipPorts(own, observed), all('ingress'))
   const isResolved = (name: string) => own.lists.egress?.allows(lookupNeed(owner, name))
   const add = (direction: Direction, used: readonly string[], lookups: readonly string[] = []) => {
     const isMissing = (text: string) =>
@@ -98,8 +105,9 @@ export function addObserved(own: DraftService, observed: Observed): void {
 export function findUnobserved(
   own: DraftService,
   direction: Direction,
-  { records, published, needOf }: Observed,
+  observed: Observed,
 ): readonly string[] {
+  const { records, needOf } = observed
   const { service: owner, services } = own
   const list = own.lists[direction]
   if (list === undefined || list.kept.length === 0 || records.length === 0) return []
@@ -112,7 +120,7 @@ export function findUnobserved(
       .flatMap(({ lookups }) => (isEgress ? [...lookups] : []))
       .map((name) => lookupNeed(owner, name)),
   ]
-  const ports = isEgress ? [] : publishedEntries(published)
+  const ports = isEgress ? [] : publishedEntries(withVipPorts(own, observed))
   return list.kept.filter((word) => {
     const entries = list.expand(word).map((text) => parseEntry(text, direction))
     const isPublished = (port: PolicyEntry) =>

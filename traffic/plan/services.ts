@@ -13,10 +13,11 @@ import {
 import type { ContainerRecords } from '../../driver/container/records.ts'
 import type { Selector } from '../../driver/container/select.ts'
 import { DriverError } from '../../driver/error.ts'
+import { vipNamesOf } from '../../driver/model/balance/label-pool.ts'
 import { policyAsWritten } from '../../driver/model/policy/effective.ts'
 import { readPolicy } from '../../driver/model/policy/options.ts'
 import { displayName, type Names } from '../../names/names.ts'
-import { policyOptionNames } from '../../names/option-names.ts'
+import { policyOptionNames, vipLabels } from '../../names/option-names.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { type Direction, directions, EntryError } from '../../topology/policy/entry.ts'
@@ -37,7 +38,7 @@ export interface ServiceSources {
     readonly amendments: Pick<Amendments, 'latestOf'>
     readonly records: Pick<
       ContainerRecords,
-      'existing' | 'deleted' | 'ofEndpoint' | 'rememberedOf' | 'amendedOf'
+      'existing' | 'deleted' | 'ofEndpoint' | 'rememberedOf' | 'amendedOf' | 'originOf'
     > & { readonly projects: Pick<ContainerRecords['projects'], 'servicesOf'> }
   }
 }
@@ -56,6 +57,8 @@ export interface Attachment {
   readonly networkName: string
   /** The name and the aliases of one container, in lower case. */
   readonly names: readonly string[]
+  /** The names of the VIP whose member it is by its label. They match it too. */
+  readonly vipNames?: readonly string[]
   readonly lists: Lists | undefined
 }
 
@@ -119,11 +122,14 @@ export class Services {
     return this.#byKey.has(key) || this.#declared.has(key)
   }
 
-  /** Returns whether a project has or had a service, which then hides its namesakes. The name is in lower case. */
+  /** Returns whether a project has or had a service or a VIP, which then hides its namesakes. The name is in lower case. */
   hides(project: string, name: string): boolean {
     if (project === '') return false
     return (
       this.has(project, name) ||
+      this.sources.store
+        .list('balancerPool')
+        .some(({ label }) => label?.project === project && label.name === name) ||
       this.sources.containers.records.projects.servicesOf(project).includes(name)
     )
   }
@@ -243,6 +249,7 @@ function attachmentOf({ store, names }: ServiceSources, endpoint: Endpoint): Att
     network,
     networkName: displayName(network.id, names),
     names: aliases.map((name) => name.toLowerCase()),
+    vipNames: vipNamesOf(store, endpoint.id),
     lists: { ...writtenOf(given, network), policy: policyInForce(store, endpoint) ?? {} },
   }
 }
@@ -267,7 +274,10 @@ function formerAttachments(
       ...options,
     }
     const lists = readLists(sources, given, network)
-    return { network, networkName: name, names: aliases.map((one) => one.toLowerCase()), lists }
+    const isOwn = containers.records.originOf(container.id, vipLabels.name) === 'user'
+    const vip = isOwn ? container.labels[vipLabels.name]?.trim().toLowerCase() : undefined
+    const own = { names: aliases.map((one) => one.toLowerCase()), vipNames: vip ? [vip] : [] }
+    return { network, networkName: name, ...own, lists }
   })
 }
 

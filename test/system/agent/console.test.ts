@@ -15,6 +15,7 @@ import { freePort } from '../../driver/free-port.ts'
 import { fixture } from '../../fixture.ts'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { forwardPort, openBrowser } from '../../lab/console/browser.ts'
+import { serviceFlags } from '../../lab/docker/replicas.ts'
 import { type Engine, hostAddress } from '../../lab/engine.ts'
 import { Secrets } from '../../lab/etcd/etcd-secure.ts'
 import { OvsdbServer } from '../../lab/gateway/ovsdb-server.ts'
@@ -446,10 +447,10 @@ test.serial('a load balancer is created and published, with the same preview', a
   )
   await shows(
     t,
-    /entry router shop.*Pool site.*probe: TCP check every 5 s.*db active\s+10.8.0.10:80/s,
+    /entry router shop.*Pool site.*probe: TCP check every 5 s.*db active\s+on m2, 10.8.0.10:80, weight 1, follows db/s,
   )
   await eventually(t, () => answers('203.0.113.7'), true)
-  await previews(t, 'Remove 10.8.0.10:80', /web\s+203.0.113.7\s+tcp 80/)
+  await previews(t, 'Remove db', /web\s+203.0.113.7\s+tcp 80/)
   await press('Cancel')
   await page.goto(`${url.origin}/#/map?filter=203.0.113.7`)
   await eventually(t, () => boxes(), ['db', 'entry', 'web'])
@@ -464,6 +465,60 @@ test.serial('a load balancer is created and published, with the same preview', a
     /192.0.2.2\s+203.0.113.7\s+tcp 80\s+port 8088 is no longer published/,
   )
   await press('Cancel')
+})
+
+test.serial('members follow their service, and the VIP of a label is read-only', async (t) => {
+  await signIn()
+  const flags = [...serviceFlags('shop', 'app'), '--label=org.midonet.vip=api']
+  for (const engine of [m1, m2]) await engine.sleeper('app-1', 'front', ...flags)
+  await m2.sleeper('solo', 'front')
+  const remove = (engine: Engine) => engine.docker('rm', '-f', 'app-1', 'solo')
+  t.teardown(() => Promise.all([m1, m2].map(remove)))
+  await go('Balancers')
+  const generated = page.getByRole('group', { name: 'Pool shop_api' })
+  await eventually(
+    t,
+    () => generated.innerText(),
+    /managed by a label(.*app-1 active){2}.*198\.19/s,
+  )
+  t.is(await generated.getByRole('button').count(), 0)
+
+  const name = await page.getByRole('heading', { name: /router shop/ }).innerText()
+  const addPool = (Address: string) =>
+    submit(`Add a pool to ${name.split(' ')[0]}`, { Name: 'apps', Address, Port: '80' })
+  await addPool('10.7.0.10')
+  await shows(t, /Container web has 10.7.0.10/)
+  await addPool('203.0.113.9')
+  await apply()
+  for (const Member of ['app', 'solo']) {
+    await submit('Add a member to apps', { Member, Port: '80' })
+    await apply()
+  }
+  await m2.mustDocker('kill', 'solo')
+  const pool = page.getByRole('group', { name: 'Pool apps' })
+  await eventually(t, () => pool.innerText(), /solo stopped/)
+  await eventually(
+    t,
+    () => pool.innerText(),
+    /app-1 active[^/]*?follows app\s+Remove\s+app-1 active/,
+  )
+  await submit('Publish tcp 203.0.113.9:80', { 'Host port': '8443' })
+  await press('Apply')
+  await shows(t, /host port 8443\/tcp is in use by process/, 'dialog')
+  await press('Cancel')
+  await m2.sleeper('late', 'front', '-p', '8099:80')
+  t.teardown(() => m2.docker('rm', '-f', 'late'))
+  await m1.sleeper(
+    'other',
+    'front',
+    '--label=org.midonet.vip=other',
+    '--label=org.midonet.vip.publish=8099:80',
+  )
+  t.teardown(() => m1.docker('rm', '-f', 'other'))
+  await shows(t, /m2: VIP other: port 8099\/tcp is not published .* container late has it/)
+  await picture('balancers-with-replicas')
+  await press('Remove solo')
+  await apply()
 })
 
 test.serial(

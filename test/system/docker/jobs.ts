@@ -48,6 +48,7 @@ export const jobs: readonly Job[] = [
   { files: filesOf('fault-table'), shards: ['faults', 'optional'] },
   { files: filesOf('fault-table-hosts'), shards: ['faults'] },
   { ...bundle('vip-ports'), shards: ['faults'] },
+  { files: filesOf('vip-views'), shards: ['faults'] },
   { files: filesOf('write-back'), shards: ['faults'] },
   { files: filesOf('replace-host'), shards: ['faults'] },
   { files: filesOf('vip-names'), shards: ['faults'] },

@@ -48,7 +48,7 @@ scenario('a request for a port that is in use is refused with the name of its ow
   const owners = [
     [2222, /process node \(pid \d+\)/, 'host'],
     [8081, /container site/, 'site'],
-    [8082, /container bridged|process docker-proxy/, 'bridged'],
+    [8082, /container bridged/, 'bridged'],
     [8083, /VIP old/, 'member'],
   ] as const
   for (const [port, owner, answer] of owners) {
@@ -87,11 +87,7 @@ scenario(
     await webServer('squatter', 'bridge', '-p', '9001:80')
     await engine.startAgent()
     await eventually(t, () => tryFrom('outside', hostAddress, 9001), 'squatter')
-    await eventually(
-      t,
-      problems,
-      /VIP http: port 9001\/tcp .* (squatter|docker-proxy \S+ \S+) has it/,
-    )
+    await eventually(t, problems, /VIP http: port 9001\/tcp .* container squatter has it/)
     // Neither the gap nor a restart of the agent in it gives the port to the VIP.
     await engine.mustDocker('rm', '-f', 'squatter')
     await engine.stopAgent()

@@ -165,3 +165,27 @@ for (const version of ['1.29', '2.26', '5'] as const) {
     },
   )
 }
+
+test.serial('the replicas behind a VIP are locked down by its name', async (t) => {
+  t.timeout(300_000)
+  const labels = 'labels: { org.midonet.vip: api, org.midonet.vip.publish: "9003:4003" }'
+  const app = await create('replicas', '5', {
+    'compose.yaml': `services:
+  web: { ${server}, ${labels}, deploy: { replicas: 2 } }
+  client: { ${server} }
+  idle: { ${server} }
+networks:
+  default: { driver: midonet }
+`,
+  })
+  t.teardown(() => app.remove())
+  await app.folder.compose('up -d')
+  await app.folder.must('midonet observe --yes')
+  await eventually(t, () => app.reaches('client', 'api'), true)
+  const enforced = await app.folder.must('midonet enforce --yes')
+  t.regex(enforced, /^client +nothing +api:80$.*^web +any:4003 client:80 +nothing$/ms)
+  await eventually(t, () => app.reaches('client', 'api'), true)
+  t.false(await app.reaches('idle', 'api'))
+  await app.folder.must('midonet allow --yes idle api:80')
+  await eventually(t, () => app.reaches('idle', 'api'), true)
+})
