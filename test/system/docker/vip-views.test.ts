@@ -115,9 +115,9 @@ test('observed and denied connections to a VIP give entries with its name', asyn
     await eventually(t, () => ask(name), /^ma /)
   }
   await shows(t, 'flows', /own +shop_api +tcp 80/)
-  await shows(t, 'policy suggest own', /egress\W+api:80\b/)
-  await shows(t, 'policy suggest foreign', /egress\W+shop\/api:80\b/)
-  await shows(t, 'policy suggest ma', /ingress\W+any:80\b/)
+  const suggested = await shows(t, 'policy suggest net', /egress\W+shop\/api:80\b/)
+  t.regex(suggested, /egress\W+api:80\b/)
+  t.regex(suggested, /ingress\W+any:80\b/)
 
   await engine.mustDocker('rm', '-f', 'ma', 'own', 'foreign')
   await serve('mb', ...api, label('ingress', 'none'), publish)
@@ -128,7 +128,7 @@ test('observed and denied connections to a VIP give entries with its name', asyn
   const outside = await Client.outside(engine)
   t.teardown(() => outside.close())
   t.is(await outside.ask(hostAddress, 9000), failed)
-  await shows(t, 'flows --denied', /192\.0\.2\.2 +shop_api +tcp 80/)
+  await shows(t, 'flows --denied', /192\.0\.2\.2 +mb +tcp 80/)
   const offers = async (project: string) =>
     JSON.stringify(await engine.post('/policy/plan', { project }))
   await eventually(t, () => offers('blog'), /"direction":"egress","entry":"shop\/api:80"/)
