@@ -19,9 +19,9 @@ test('an update loses no request, and only a dead host loses its member', async 
 
   const requests = await service.underLoad(() => service.update(2))
   t.log(`${requests.length} requests during the update`)
-  t.deepEqual(
-    requests.filter(({ answer }) => answer === failed),
-    [],
+  t.is(
+    requests.flatMap(({ atMs, answer }) => (answer === failed ? Math.round(atMs) : [])).join(),
+    '',
   )
   await eventually(t, answers, 'h1-v2 h2-v2 h3-v2')
   t.deepEqual(await client.resolve('api'), [address])

@@ -40,7 +40,17 @@ const shop: Application = {
 }
 
 test('a failing sequence shrinks to the events that cause its violation', async (t) => {
-  const probes = { allowed: 0, denied: 0, outages: 0, balanced: 0, first: 0, listed: 0, gaps: 0 }
+  const probes = {
+    allowed: 0,
+    denied: 0,
+    outages: 0,
+    balanced: 0,
+    first: 0,
+    listed: 0,
+    gaps: 0,
+    answered: 0,
+    reused: 0,
+  }
   const pretend = async (history: History): Promise<Outcome> => {
     const isFailing = /change-mtu.*update/.test(formatHistory(history))
     return { history, violations: isFailing ? ['safety: open'] : [], probes, details: '' }
