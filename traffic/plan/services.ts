@@ -122,7 +122,7 @@ export class Services {
     return this.#byKey.has(key) || this.#declared.has(key)
   }
 
-  /** Returns whether a project has or had a service or a VIP, which then hides its namesakes. The name is in lower case. */
+  /** Returns whether a project has or had a service or a VIP, which hides its namesakes. The name is in lower case. */
   hides(project: string, name: string): boolean {
     if (project === '') return false
     return (

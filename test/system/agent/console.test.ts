@@ -517,7 +517,7 @@ test.serial('members follow their service, and the VIP of a label is read-only',
   t.teardown(() => m1.docker('rm', '-f', 'other'))
   await shows(t, /m2: VIP other: port 8099\/tcp is not published .* container late has it/)
   await picture('balancers-with-replicas')
-  await press('Remove solo')
+  await pool.getByRole('button', { name: 'Delete pool' }).click()
   await apply()
 })
 
