@@ -2,6 +2,8 @@
 import { mkdirSync, utimesSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { ExecutionContext } from 'ava'
+import { Membership } from '../../driver/balance/membership.ts'
+import { Readiness } from '../../driver/balance/readiness.ts'
 import { startContainers } from '../../driver/container/containers.ts'
 import { checkTask } from '../../driver/container/task-check.ts'
 import type { DockerContainer, NetworkSummary } from '../../driver/engine/docker.ts'
@@ -149,9 +151,10 @@ export class ContainerWorld {
       defaultEgress,
       report: (what: string) => this.repairs.push(what),
     }
+    const docker = this.fake.mirror(scope, state)
     const containers = startContainers(scope, {
       state,
-      docker: this.fake.mirror(scope, state),
+      docker,
       engine: { mayExist: false },
       stateDir: this.root,
       dockerSocket: join(this.root, 'docker.sock'),
@@ -164,6 +167,8 @@ export class ContainerWorld {
       dns: () => ({ serversOf: ({ config }) => config?.dnsServers ?? [], checkInternal() {} }),
     })
     const { identifier, examiner, records } = containers
+    new Membership(scope, { state, docker, containers, readSandbox: () => 'inaccessible' })
+    new Readiness(scope, { state, docker, records })
     const sources = { store: state.store, client: this.fake.client }
     const context: MemoryContext = {
       ...state,
@@ -338,6 +343,12 @@ export class ContainerWorld {
     this.fake.descriptions.delete(id)
     this.fake.emit({ type: 'container', action: 'destroy', id })
     await this.clock.advance(2_000)
+  }
+
+  /** Sends a signal that the container survives. */
+  signal(name: string, signal: number): void {
+    const { id } = this.#get(name)
+    this.fake.emit({ type: 'container', action: 'kill', id, attributes: { signal: `${signal}` } })
   }
 
   endpointOf(name: string, network = 'red') {

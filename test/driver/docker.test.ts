@@ -171,7 +171,7 @@ test('the one event stream is reopened after Docker closes it, and ends with its
   await scope.close()
   await eventually(t, () => ({ ...streams }), { opened: 2, closed: 2 })
   t.regex(filters, /"connect"/)
-  t.notRegex(filters, /exec|health/)
+  t.notRegex(filters, /exec/)
 })
 
 test('subnets and addresses are returned in canonical form', async (t) => {
