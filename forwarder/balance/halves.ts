@@ -15,7 +15,7 @@ import { directOrigin } from '../../packet/ct.ts'
 import { isSameAddress } from '../../packet/translate.ts'
 import { needsHairpin } from '../../simulator/balancer/hairpin.ts'
 import { hasAddress, hasAddress6 } from '../../simulator/device/address.ts'
-import { anyPort } from '../../simulator/device/balancer.ts'
+import { anyPort, isAt } from '../../simulator/device/balancer.ts'
 import type {
   VirtualBridgePort,
   VirtualPort,
@@ -138,7 +138,8 @@ function toVip(connection: TrackedConnection, router: VirtualRouter): Connection
   const member = balancer?.ipv6?.book.numberOf(a, b, c, d) ?? a
   const protocol = connectionProtocol(connection.key)
   const vip = balancer?.vips.find(
-    (vip) => vip.protocol === protocol && vip.memberAt(member, ports >>> 16),
+    (vip) =>
+      vip.protocol === protocol && vip.members.some((own) => isAt(own, member, ports >>> 16)),
   )
   if (balancer === undefined || vip === undefined) return undefined
   const requested = vip.port === anyPort ? ports : ((vip.port << 16) | (ports & 0xffff)) >>> 0

@@ -27,7 +27,7 @@ import { originTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIcmpError } from '../walk/walk.ts'
 import { memberAddressOf, vipAddressOf } from './addresses.ts'
-import { type BalanceOutcome, mayKeep, rejectFor } from './balancer.ts'
+import { type BalanceOutcome, rejectFor } from './balancer.ts'
 
 /** The source MAC address of a reply in a tunnel. The destination adds the zone of the router port that received it. */
 export const returnMac = 0x0252_0000_0000
@@ -123,8 +123,11 @@ export function resumeBalancing(
   const origin = ethDst(sim.work) - originMac
   if (step !== 'returned' && origin === origin >>> 0 && ethDst(sim.work) !== ingress.mac)
     return returnToOrigin(sim, ingress, origin, origins)
-  if (step === 'related')
-    return memberAddressOf(sim, balancer, 'dst') === undefined ? 'none' : proceed(sim, 'request')
+  if (step === 'related') {
+    if (memberAddressOf(sim, balancer, 'dst') !== undefined) return proceed(sim, 'request')
+    // Any other address is that of a former member.
+    return vipAddressOf(sim, balancer) === undefined ? drop(sim, 'balancer-changed') : 'none'
+  }
   const isReply =
     step === 'error'
       ? hasState(sim, ctStates.reply) && hasState(sim, ctStates.srcNat)
@@ -176,9 +179,8 @@ function admit(
     sim.seeProtocol()
     sim.seeTpDst()
   }
-  const member = address === undefined ? undefined : vip.memberAt(address, tpDst(sim.work))
-  if (member === undefined || !mayKeep(vip, member))
-    return renew(sim, waypoint, () => enter(sim, ingress, vip)) ?? 'ended'
+  const member = address === undefined ? undefined : vip.keeperAt(address, tpDst(sim.work))
+  if (member === undefined) return renew(sim, waypoint, () => enter(sim, ingress, vip)) ?? 'ended'
   sim.tag(member.tag)
   sim.steps?.push({ code: 'balance-existing', member: member.id })
   return proceed(sim, 'request')

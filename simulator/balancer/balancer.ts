@@ -99,7 +99,9 @@ function admit(sim: Simulation, vip: VirtualVip, zone: Zone): BalanceOutcome {
   context.comeTo(zone)
   context.seeTuple(sim, sim.work, true)
   const key = context.find(sim, keyKinds.balance)
-  const keeper = key && memberOf(sim, vip, key)
+  const owner = key && memberOf(sim, vip, key)
+  // A SYN from the source port of a closed connection opens a new one, which a drained member must not get.
+  const keeper = key && owner?.share === 0 && isSpent(sim, key.entry) ? undefined : owner
   const client = addressHashOf(sim, context.src)
   const stick = vip.isSticky ? vip.stickOf(client) : undefined
   if (stick !== undefined) sim.sources.push(stick)
@@ -129,15 +131,9 @@ function portOf({ port }: Server, requested: number): number {
 function memberOf(sim: Simulation, vip: VirtualVip, key: StateKey): VirtualMember | undefined {
   const { src, ports } = key.entry.backward
   sim.tag(key.tag)
-  const member = vip.memberAt(src >>> 0, ports & 0xffff)
-  if (member === undefined) return undefined
-  sim.tag(member.tag)
-  return mayKeep(vip, member) ? member : undefined
-}
-
-/** Returns whether a member keeps its established connections. */
-export function mayKeep({ isSticky }: VirtualVip, member: VirtualMember): boolean {
-  return isSticky ? member.keepsSticky : member.keeps
+  const member = vip.keeperAt(src >>> 0, ports & 0xffff)
+  if (member !== undefined) sim.tag(member.tag)
+  return member
 }
 
 function useMember(
@@ -164,8 +160,8 @@ function choose(sim: Simulation, vip: VirtualVip, client: number): VirtualMember
       : zone?.state.book.numberOf(...wordsOf6(preferred.dst6))
   if (before !== undefined) {
     // The choice of the previous agent is preserved.
-    const member = vip.memberAt(before, preferred?.dstPort ?? ports >>> 16)
-    if (member !== undefined && mayKeep(vip, member)) return member
+    const member = vip.keeperAt(before, preferred?.dstPort ?? ports >>> 16)
+    if (member !== undefined) return member
   }
   const predicted = zone?.isInDatapath === true && zone.zones.memberFor?.(vip.pool, sim.work)
   if (predicted) return vip.members.find(({ id }) => id === predicted)

@@ -237,7 +237,8 @@ export class Balancers {
     const members = new Map(own.map(({ pool }): [string, VirtualMember[]] => [pool, []]))
     for (const member of this.#members.values()) {
       const pool = this.#pools.get(member.pool)
-      if (pool !== undefined && isIpv6(member.address) === isV6)
+      // The address of a stopped container may be another's by now.
+      if (pool !== undefined && member.unready !== 'stopped' && isIpv6(member.address) === isV6)
         members.get(member.pool)?.push(compileMember(member, pool, this.#book))
     }
     return own.map((vip) => {
@@ -282,14 +283,14 @@ function compileMember(member: PoolMember, pool: BalancerPool, book: AddressBook
   const { unready } = member
   const isDraining = unready === 'stopping' || unready === 'paused'
   const isWell = member.status !== 'inactive' && (unready === undefined || isDraining)
-  const isUp = pool.adminUp && member.adminUp && !isDraining
+  const isUp = pool.adminUp && member.adminUp
   return {
     id: member.id,
     tag: serverTag(member.id),
     address: numberOf(addressOf(member), book),
     addressText: member.address,
     port: member.port,
-    share: isWell && isUp ? member.weight : 0,
+    share: isWell && isUp && !isDraining ? member.weight : 0,
     keeps: isWell,
     keepsSticky: isWell && isUp,
     seed: seedOf(member.id),

@@ -124,9 +124,10 @@ export class VirtualVip {
     return this.#able
   }
 
-  memberAt(address: number, port: number): VirtualMember | undefined {
+  /** Returns the member with an address and a port, if it keeps its established connections. */
+  keeperAt(address: number, port: number): VirtualMember | undefined {
     for (const member of this.members)
-      if (member.address === address && (member.port === port || member.port === anyPort))
+      if (isAt(member, address, port) && (this.isSticky ? member.keepsSticky : member.keeps))
         return member
     return undefined
   }
@@ -297,6 +298,11 @@ export class VirtualBalancer {
 
 /** The address and port at which a member receives connections. */
 export type Server = Pick<VirtualMember, 'address' | 'port'>
+
+/** Returns whether a server receives the connections to an address and a port. */
+export function isAt(server: Server, address: number, port: number): boolean {
+  return server.address === address && (server.port === port || server.port === anyPort)
+}
 
 function byId(member: VirtualMember, other: VirtualMember): number {
   return member.id < other.id ? -1 : member.id > other.id ? 1 : 0

@@ -282,6 +282,12 @@ export function testBalance(test: TestFn, options: BalanceOptions): void {
     await eventually(t, statuses, ['active', 'active'])
   })
 
+  test.serial('a health check passes filters that accept only replies', (t) =>
+    testFilters(t, stage),
+  )
+
+  test.serial('the address of a former member gets none of its traffic', (t) => testHeir(t, stage))
+
   test.serial('when a member fails, only its connections are reset', (t) => testDeath(t, stage))
 
   test.serial('a pool without healthy members rejects connections immediately', async (t) => {
@@ -303,6 +309,56 @@ async function withPort(stage: Stage, port: number, work: () => Promise<unknown>
   await work()
   for (const name of Object.keys(members))
     await stage.ask('PATCH', `/v1/poolMember/${name}`, { port: 8080 })
+}
+
+async function testFilters(t: ExecutionContext, stage: BalanceStage): Promise<void> {
+  const accepted = [
+    { flow: { is: 'return' } },
+    { ethType: { is: 0x0806 } },
+    { protocol: { is: 58 } },
+  ]
+  await stage.give('chain', { id: 'replies' })
+  for (const [position, condition] of [...accepted, undefined].entries()) {
+    const rule = {
+      chain: 'replies',
+      position,
+      condition,
+      action: { kind: condition ? 'accept' : 'drop' },
+    }
+    await stage.give('rule', { id: `replies-${position}`, ...rule })
+  }
+  const filter = (chain: string | null) =>
+    stage.ask('PATCH', '/v1/port/a', { inboundChain: chain, outboundChain: chain })
+  t.teardown(() => filter(null))
+  t.teardown(() => stage.ask('PATCH', '/v1/balancerPool/web', { healthMonitor: null }))
+  await filter('replies')
+  await stage.status('a', 'inactive')
+  await stage.monitor({ delaySeconds: 1, timeoutSeconds: 1, maxRetries: 3, minSuccesses: 2 })
+  await eventually(t, () => stage.statusOf('a'), 'active')
+}
+
+/** The server `a` keeps running, as a container that has inherited the address would. */
+async function testHeir(t: ExecutionContext, stage: BalanceStage): Promise<void> {
+  const at = (n: number) => addressOf(stage.family, 1, n)
+  const member = {
+    id: 'a',
+    pool: 'web',
+    address: at(members.a),
+    port: 8080,
+    weight: 1,
+    adminUp: true,
+  }
+  await stage.serve('d')
+  for (const leave of [
+    () => stage.ask('DELETE', '/v1/poolMember/a'),
+    () => stage.give('poolMember', { ...member, address: at(4) }),
+  ]) {
+    const { a: stream } = await stage.talkToBoth(t, 'udp')
+    await leave()
+    await eventually(t, stream, /^(a )+[bd]( [bd]){4,}$/)
+    t.is(countOf(await stage.poll('c', 12), 'a'), 0)
+    await stage.give('poolMember', member)
+  }
 }
 
 async function testDeath(t: ExecutionContext, stage: BalanceStage): Promise<void> {
