@@ -255,12 +255,7 @@ function work(
     for (const request of inbox.turn()) {
       if (request.kind === 'close') {
         send({ kind: 'closing' })
-        const endMs = performance.now() + limits.closeMs
-        if (hasTopology) file.close()
-        verified.close()
-        if (file.failure !== undefined)
-          writeSync(2, `midonet: cannot save connection state: ${file.failure}\n`)
-        if (hasTopology) finishPreparation(forwarder, endMs)
+        finish(hasTopology ? forwarder : undefined, { state: file, verified })
         return
       }
       const { stateFile } = settings
@@ -271,6 +266,7 @@ function work(
       inbox.extendTurn()
     }
     // Without the topology, every packet would be dropped as coming from an unknown port.
+    const roundMs = performance.now()
     const handled = hasTopology ? timer.time(round) : 0
     if (hasTopology) {
       forwarder.tick()
@@ -282,17 +278,29 @@ function work(
     sendUpdates(forwarder, send)
     reports.flushRound(handled)
     if (inbox.isBehind) continue
-    const isPreparing = hasTopology && forwarder.prepare()
+    const isPreparing = hasTopology && prepareAsLong(forwarder, roundMs)
     // A short round means that the queue is empty.
     if (handled < limits.upcallsPerRound)
       datapath.wait(isPreparing ? 0 : hasTopology ? waitFor(forwarder, file) : limits.waitMs)
   }
 }
 
-/** Traffic whose flows are missing now would be dropped until the next agent runs. */
-function finishPreparation(forwarder: Forwarder, endMs: number): void {
-  forwarder.preparation.hurry()
-  while (forwarder.prepare())
+/** Prepares flows for as long as the round has taken, or the upcalls for missing flows would keep them missing. */
+function prepareAsLong(forwarder: Forwarder, roundMs: number): boolean {
+  const endMs = 2 * performance.now() - roundMs
+  while (forwarder.prepare()) if (performance.now() >= endMs) return true
+  return false
+}
+
+/** Saves the connections, and prepares the missing flows, whose traffic would be dropped until the next agent runs. */
+function finish(forwarder: Forwarder | undefined, { state, verified }: Files): void {
+  const endMs = performance.now() + limits.closeMs
+  if (forwarder !== undefined) state.close()
+  verified.close()
+  if (state.failure !== undefined)
+    writeSync(2, `midonet: cannot save connection state: ${state.failure}\n`)
+  forwarder?.preparation.hurry()
+  while (forwarder?.prepare())
     if (performance.now() > endMs) {
       writeSync(
         2,

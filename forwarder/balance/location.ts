@@ -1,18 +1,12 @@
 /** The places of a load balancer's clients and members. */
 import { macHigh, macLow } from '../../packet/address.ts'
 import { sharesLink, sharesLink6 } from '../../simulator/device/address.ts'
-import type { VirtualBalancer } from '../../simulator/device/balancer.ts'
 import type {
   VirtualBridgePort,
   VirtualRouter,
   VirtualRouterPort,
 } from '../../simulator/device/device.ts'
 import type { AnyAddress } from '../../simulator/table/tag.ts'
-
-/** Returns the address for which a balancer has a number. */
-export function addressIn({ ipv6 }: VirtualBalancer, number: number): AnyAddress {
-  return ipv6?.book.wordsOf(number) ?? number >>> 0
-}
 
 /** Returns the address of a connection's tuple. */
 export function addressOfWords(

@@ -7,7 +7,7 @@ import type { Filtered, VirtualRouter, VirtualRouterPort } from '../../simulator
 import { summaryOf } from '../../simulator/port/tracked.ts'
 import type { Host } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
-import { addressIn, linkTo } from './location.ts'
+import { linkTo } from './location.ts'
 
 /** Finds the reasons for which load balancers need flow state. */
 export class BalancerPlacement {
@@ -70,6 +70,6 @@ function isPlain({ inbound, outbound }: Filtered): boolean {
 /** Returns whether a member is not on one of the router's bridges. */
 export function hasDistantMembers(router: VirtualRouter): boolean {
   return balancersOf(router).some((balancer) =>
-    balancer.members.some(({ address }) => !linkTo(router, addressIn(balancer, address))),
+    balancer.members.some(({ address }) => !linkTo(router, balancer.addressOf(address))),
   )
 }

@@ -82,12 +82,16 @@ export class FlowInstaller implements FlowUse {
   onForward: ((flow: Omit<NewFlow, 'mask'>) => void) | undefined
   /** Receives each flow that is not prepared, before a change removes it from the datapath. */
   onRemove: ((id: FlowId) => void) | undefined
+  /** Returns the flow that replaces a prepared one which a change affects, if there is one. */
+  successorOf: ((id: FlowId) => NewFlow | undefined) | undefined
   resolvedUse: ResolvedUse | undefined
   /** The vports that have lost flows to the limit, and those that need many for lack of masks. */
   readonly evicted = new Offenders<number>()
   readonly maskless = new Offenders<number>(limits.narrowed)
   /** Undefined for Open vSwitch, whose masks have no limit, and must fit the kind of packet. */
   readonly #masks: Masks | undefined
+  /** The successors that the preparation has not confirmed by installing them again. */
+  readonly #interim = new Set<FlowId>()
   readonly #ingresses = new Map<number, Ingress>()
   /** The ingress that had the most flows when it last got one. */
   #largest: Ingress = { vport: 0, flows: 0 }
@@ -162,13 +166,15 @@ export class FlowInstaller implements FlowUse {
   }
 
   /** Installs a flow that is never evicted. Returns the bound that prevents it, if any. */
-  installPinned(flow: NewFlow, pin: Tally): Bound | undefined {
+  installPinned(flow: NewFlow, pin: Tally, isInterim = false): Bound | undefined {
     while (this.table.size >= this.limit) if (!this.#evict()) return 'flows'
     if (!this.#makeRoomFor(flow.mask)) return 'masks'
     const id = this.#attempt(flow, flow.actions)
     // A key has too many guards if the rules have too many port ranges.
     if (typeof id !== 'number') return id === 'E2BIG' ? 'ports' : 'flows'
     this.#installed++
+    if (!isInterim) this.#interim.delete(id)
+    else if (this.table.get(id)?.pin === undefined) this.#interim.add(id)
     const mask = this.#masks?.take(flow.mask, true)
     this.table.add(id, flow, this.#now(), Number.POSITIVE_INFINITY, { pin, mask })
     this.resolvedUse?.addFlow(id, flow.key)
@@ -182,7 +188,9 @@ export class FlowInstaller implements FlowUse {
     const tags = this.table.tagsOf(id)
     const sources = source === undefined ? [] : [source, ...otherSources]
     const next = { ...match, tags, tagCount: tags.length, sources, endsMs }
-    const isInstalled = pin ? this.installPinned(next, pin) === undefined : this.install(next)
+    const isInstalled = pin
+      ? this.installPinned(next, pin, this.#interim.has(id)) === undefined
+      : this.install(next)
     if (isInstalled && this.table.get(id) === flow) this.#remove(flow)
     return Boolean(isInstalled)
   }
@@ -240,11 +248,43 @@ export class FlowInstaller implements FlowUse {
 
   invalidate(tags: readonly Tag[]): void {
     this.onInvalidate?.(tags)
-    for (const tag of tags) {
-      if (!this.table.isUsed(tag)) continue
+    if (this.successorOf !== undefined) this.#succeed(tags, this.successorOf)
+    else
+      for (const tag of tags) {
+        if (!this.table.isUsed(tag)) continue
+        this.#recentActions = undefined
+        this.table.invalidate(tag, this.#removeInvalid)
+      }
+  }
+
+  /** Removes each flow with one of the tags, but a prepared one only after its successor has been installed. */
+  #succeed(tags: readonly Tag[], successorOf: (id: FlowId) => NewFlow | undefined): void {
+    const stale = new Set([...new Set(tags)].flatMap((tag) => [...this.table.with(tag)]))
+    for (const { id, pin } of stale) if (pin !== undefined) this.#interim.add(id)
+    for (const flow of stale) {
+      const { id, pin } = flow
       this.#recentActions = undefined
-      this.table.invalidate(tag, this.#removeInvalid)
+      const next = pin && this.table.get(id) === flow ? successorOf(id) : undefined
+      if (pin && next) this.installPinned(next, pin, true)
+      if (this.table.get(id) !== flow) continue
+      this.table.remove(id)
+      this.#removeInvalid(id, pin !== undefined)
     }
+  }
+
+  /** Whether `removeInterim` may find a flow. */
+  get hasInterim(): boolean {
+    return this.#interim.size > 0
+  }
+
+  /** Removes the successors that the finished preparation has not confirmed. Returns whether there were any. */
+  removeInterim(): boolean {
+    const flows = [...this.#interim]
+      .flatMap((id) => this.table.get(id) ?? [])
+      .filter(({ pin }) => pin)
+    this.#interim.clear()
+    for (const flow of flows) this.#remove(flow)
+    return flows.length > 0
   }
 
   /** Updates `usedMs`. Returns false if the datapath no longer has the flow. */

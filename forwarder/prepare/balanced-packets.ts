@@ -3,7 +3,7 @@
  * has rules. A search follows a packet through its passes by assuming the result of each translation.
  */
 
-import { addressOf6, wordsOfAddress } from '../../packet/address6.ts'
+import { addressOf6, wordsOf6, wordsOfAddress } from '../../packet/address6.ts'
 import { ctStates, originMac } from '../../packet/ct.ts'
 import { writeField } from '../../packet/flow-key.ts'
 import { ipDstWord, ipSrcWord, writeTpDst } from '../../packet/key-fields.ts'
@@ -22,8 +22,15 @@ import { originOfHost, ownOrigin } from '../../simulator/device/origins.ts'
 import type { TunnelPath } from '../../simulator/device/remote.ts'
 import { balancedErrands, returnKey } from '../../simulator/device/tunnel-key.ts'
 import { summaryOf } from '../../simulator/port/tracked.ts'
-import { balancerTag, linksTag, originTag, waypointsTag } from '../../simulator/table/tag.ts'
-import { addressIn, linkTo, workloadAt } from '../balance/location.ts'
+import {
+  balancerTag,
+  linksTag,
+  originTag,
+  servingTag,
+  type Tag,
+  waypointsTag,
+} from '../../simulator/table/tag.ts'
+import { linkTo, workloadAt } from '../balance/location.ts'
 import type { OpenAddress, Translate } from './explore.ts'
 import {
   type Address,
@@ -73,6 +80,7 @@ export class BalancedPackets {
       return peer.bridge.ports.some((port) => port.vport !== 0)
     })
     for (const balancer of balancersOf(router)) {
+      tags.push(membersTag(balancer))
       for (const client of this.#outsiders(router, balancer)) {
         this.#addClient(client, balancer)
         if (balancer.ipv6 === undefined) this.#addPublished(client, balancer)
@@ -95,6 +103,7 @@ export class BalancedPackets {
   addWorkload(port: VirtualBridgePort): void {
     for (const own of this.#workloadsOf(port)) {
       const { balancer, link } = own
+      this.#packets.tags.push(membersTag(balancer))
       this.#addClient(own, balancer)
       if (servicesOf(own).length === 0) continue
       const outsiders = this.#outsiders(link.router, balancer)
@@ -137,6 +146,12 @@ export class BalancedPackets {
       this.#packets.tags.push(balancerTag(router.id))
       const balancer = typeof node.address === 'number' ? router.balancer : router.balancer6
       if (balancer === undefined || !router.zone.isInDatapath) return []
+      const { address } = node
+      this.#packets.tags.push(
+        typeof address === 'number'
+          ? servingTag(balancer.tag, address, 32)
+          : servingTag(balancer.tag, wordsOf6(address), 128),
+      )
       return {
         ...node,
         vport: port.vport,
@@ -152,7 +167,7 @@ export class BalancedPackets {
   #outsiders(router: VirtualRouter, balancer: VirtualBalancer): readonly Client[] {
     const outside = externalOf(balancer)
     const gateways = balancer.listening.addresses.flatMap((vip) => {
-      const link = linkTo(router, addressIn(balancer, vip))
+      const link = linkTo(router, balancer.addressOf(vip))
       return (link && addressOn(link, addressOf(balancer, vip))) ?? []
     })
     return this.#packets.exitsOf({ router }, outside).flatMap(([vport, host, own]) => {
@@ -176,7 +191,7 @@ export class BalancedPackets {
     const tunnels = new Map(this.#paths.map((path) => [ingressOf(path, 0)[0], path]))
     for (const number of balancer.listening.addresses) {
       const vip = { mac: link.mac, address: addressOf(balancer, number) }
-      if (linkTo(link.router, addressIn(balancer, number)) === link)
+      if (linkTo(link.router, balancer.addressOf(number)) === link)
         this.#packets.resolve([vport], client, vip, true)
       this.#packets.send([vport], client, vip, openAt('src', client), untilMember)
       for (const { zone } of memberLinks(link.router, balancer, balancer.vipsAt(number)))
@@ -220,7 +235,7 @@ export class BalancedPackets {
       (target) => this.#topology.zones.waypoints.numberOf(entryWaypoint(link, target)) ?? [],
     )
     for (const { address, port, tag } of vip.members) {
-      const workload = workloadAt(link.router, addressIn(balancer, address))
+      const workload = workloadAt(link.router, balancer.addressOf(address))
       this.#packets.tags.push(tag, workload?.tag ?? tag)
       for (const id of workload?.remote === undefined ? [] : ids) {
         const to = { mac: link.mac, address: addressOf(balancer, address) }
@@ -328,6 +343,10 @@ function servicesOf({ balancer, address }: Workload): readonly Service[] {
   return [...services.values()]
 }
 
+function membersTag({ tag, ipv6 }: VirtualBalancer): Tag {
+  return servingTag(tag, ipv6 === undefined ? 0 : [0, 0, 0, 0], 0)
+}
+
 function memberLinks(
   router: VirtualRouter,
   balancer: VirtualBalancer,
@@ -335,7 +354,7 @@ function memberLinks(
 ): ReadonlySet<VirtualRouterPort> {
   const members = vips.flatMap((vip) => vip.members)
   return new Set(
-    members.flatMap(({ address }) => linkTo(router, addressIn(balancer, address)) ?? []),
+    members.flatMap(({ address }) => linkTo(router, balancer.addressOf(address)) ?? []),
   )
 }
 
@@ -348,7 +367,7 @@ function ingressOf({ output, dst }: TunnelPath, key: number): Ingress {
 }
 
 function addressOf(balancer: VirtualBalancer, number: number): Address {
-  const address = addressIn(balancer, number)
+  const address = balancer.addressOf(number)
   return typeof address === 'number' ? address : addressOf6(address)
 }
 

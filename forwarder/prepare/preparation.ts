@@ -78,7 +78,7 @@ export class FlowPreparation {
     this.renewing(change)
   }
 
-  /** Runs a change that can remove the flows of idle connections. */
+  /** Runs a change that affects the flows of ongoing traffic. It must invalidate only what it has already changed. */
   renewing(change: () => void): void {
     if (this.#flows === undefined) change()
     else this.#flows.during(change)

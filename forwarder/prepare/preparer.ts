@@ -120,8 +120,10 @@ export class Preparer {
 
   /** Whether `step` has something to do. */
   get hasWork(): boolean {
-    const { topology, peers } = this.#dependencies
-    return topology.pluggedBridges.size > 0 || this.#tasks.hasWork || peers.isDue
+    const { topology, peers, flows } = this.#dependencies
+    return (
+      topology.pluggedBridges.size > 0 || this.#tasks.hasWork || peers.isDue || flows.hasInterim
+    )
   }
 
   /** The ids of the ports that each bound leaves without some of their flows. */
@@ -145,9 +147,12 @@ export class Preparer {
     const { pluggedBridges } = this.#dependencies.topology
     for (const bridge of pluggedBridges) this.#openScope(bridge)
     pluggedBridges.clear()
-    const { peers } = this.#dependencies
+    const { peers, flows } = this.#dependencies
     if (peers.isDue) peers.read((port, key) => this.#addNear(port, key))
     for (let left = limits.slice; left > 0 && this.#tasks.step(); ) left--
+    // The interim flows may have taken the room of a task.
+    if (flows.hasInterim && !this.#tasks.hasWork && flows.removeInterim())
+      for (const task of this.#tasks.limited.keys()) this.#tasks.repeat(task)
   }
 
   /** Repeats the tasks that the flows of others have left without room. Call it when there is more room. */

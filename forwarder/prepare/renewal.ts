@@ -1,21 +1,27 @@
 /**
- * The flows that no prediction covers, such as those of a connection to a VIP. After a change has removed one, it is
- * simulated and installed again, so that an idle connection does not need the agent for its next packet.
+ * The flows that a change affects. A prepared one is predicted again and replaced at once, so its packets do not wait
+ * for the search of its task. Any other flow, such as that of a connection to a VIP, is removed, and is simulated and
+ * installed again later, so that an idle connection does not need the agent for its next packet.
  */
 import type { Datapath, FlowId, FlowMatch } from '../../datapath/datapath.ts'
+import { type Action, innerActions } from '../../packet/action.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate } from '../../simulator/simulate.ts'
-import type { Simulation } from '../../simulator/walk/simulation.ts'
+import { Simulation } from '../../simulator/walk/simulation.ts'
 import { flowActions } from '../flow/actions.ts'
-import type { FlowInstaller } from '../flow/installer.ts'
+import type { FlowInstaller, NewFlow } from '../flow/installer.ts'
 import { covers } from '../flow/masks.ts'
 import { isTcpOpening } from '../observe/denials.ts'
-import { predictAgain } from './predict.ts'
+import { predictAgain, predictPlain } from './predict.ts'
 
 const limits = {
   /** The flows that can wait. Further ones return with their next packet. */
   waiting: 16_384,
   slice: 64,
+  /** The prepared flows that one change replaces. That delays the change, so further ones wait for their tasks. */
+  successors: 16_384,
+  /** The number of those after which only flows that have carried a packet are replaced. */
+  unusedSuccessors: 2_048,
 } as const
 
 /** The effects that only refresh what the agent already knows. */
@@ -34,7 +40,12 @@ export class FlowRenewal {
   readonly #dependencies: RenewalDependencies
   #waiting: FlowMatch[] = []
 
+  /** A change can happen while the forwarder's simulation is in use. */
+  readonly #sim = new Simulation()
+  #successors = 0
+
   constructor(dependencies: RenewalDependencies) {
+    this.#sim.admits = dependencies.sim.admits
     this.#dependencies = dependencies
   }
 
@@ -46,10 +57,13 @@ export class FlowRenewal {
   during(change: () => void): void {
     const { flows } = this.#dependencies
     flows.onRemove = this.#note
+    flows.successorOf = this.#successorOf
+    this.#successors = 0
     try {
       change()
     } finally {
       flows.onRemove = undefined
+      flows.successorOf = undefined
     }
   }
 
@@ -87,10 +101,41 @@ export class FlowRenewal {
     }
   }
 
+  readonly #successorOf = (id: FlowId): NewFlow | undefined => {
+    const { datapath, topology } = this.#dependencies
+    const sim = this.#sim
+    if (this.#successors >= limits.successors) return undefined
+    if (this.#successors >= limits.unusedSuccessors && !datapath.stats(id)?.packets)
+      return undefined
+    this.#successors++
+    const old = datapath.read?.(id)
+    if (old?.actions === undefined) return undefined
+    const guarded = predictAgain(topology, old, old.actions, sim)
+    const { key, mask, guard, actions, tags } = guarded ?? predictPlain(topology, old.key, sim)
+    if (actions === undefined || sim.sources.length > 0 || !covers(old.mask, mask)) return undefined
+    if (premisesOf(actions) !== premisesOf(old.actions)) return undefined
+    const dependencies = { tags, tagCount: tags.length, sources: [], endsMs: undefined }
+    return { key, mask: guarded ? mask : old.mask, guard, actions, ...dependencies }
+  }
+
   readonly #note = (id: FlowId): void => {
     const flow =
       this.#waiting.length < limits.waiting ? this.#dependencies.datapath.read?.(id) : undefined
     if (flow === undefined || flow.actions?.length === 0) return
     this.#waiting.push({ key: flow.key.slice(), mask: flow.mask, guard: flow.guard })
   }
+}
+
+/**
+ * Returns what a successor must share with its flow. A new reply check closes something, and the agent must see those
+ * packets to report them. A pool of another size is not in the datapath yet.
+ */
+function premisesOf(actions: readonly Action[]): string {
+  return actions
+    .map((action) => {
+      if (action.kind === 'checkReply') return `reply ${action.zone};`
+      if (action.kind === 'ct' && action.pool) return `pool ${action.pool.id} ${action.pool.bits};`
+      return innerActions(action).map(premisesOf).join('')
+    })
+    .join('')
 }

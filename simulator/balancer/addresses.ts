@@ -1,10 +1,12 @@
 /** Recognition of the addresses of VIPs and members in a packet of either family. */
+import { addressAt } from '../../packet/address6.ts'
 import { etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
 import { type FlowKey, word } from '../../packet/flow-key.ts'
 import { etherType, ipDstWord, ipSrcWord } from '../../packet/key-fields.ts'
 import type { VirtualBalancer } from '../device/balancer.ts'
 import type { VirtualRouter } from '../device/device.ts'
 import { numberAt } from '../state/tuple.ts'
+import { servingTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
 type Side = 'src' | 'dst'
@@ -35,7 +37,19 @@ export function memberAddressOf(
   balancer: VirtualBalancer,
   side: Side,
 ): number | undefined {
-  return addressAmong(sim, balancer, 'serving', side)
+  const member = addressAmong(sim, balancer, 'serving', side)
+  const { tag, ipv6, serving } = balancer
+  const at = side === 'src' ? ipSrcWord : ipDstWord
+  // The flow depends on the members within its prefix. A guard stands for all addresses but theirs.
+  const isOpen = member === undefined && sim.guard?.[side] !== undefined
+  if (ipv6 === undefined) {
+    const address = word(sim.work, at)
+    sim.tag(servingTag(tag, address, isOpen ? 0 : serving.bitsFor(address)))
+  } else {
+    const address = addressAt(sim.work, at)
+    sim.tag(servingTag(tag, address, isOpen ? 0 : ipv6.serving.bitsFor(address)))
+  }
+  return member
 }
 
 function addressAmong(

@@ -1,7 +1,8 @@
 /**
  * Compilation of load balancers. Each kind of change invalidates different flows:
  *
- *  addresses or ports of VIPs and members   the tags of the router's ports: all flows through the router
+ *  addresses or ports of VIPs               the tags of the router's ports: all flows through the router
+ *  addresses or ports of members            the tags of the prefixes around that address
  *  whether a member keeps its connections   the member's tag: its established connections
  *  a member's share of new connections      the pool's tag: the selection for new connections
  */
@@ -30,7 +31,14 @@ import {
 } from '../device/balancer.ts'
 import type { Monitored, VirtualRouter } from '../device/device.ts'
 import type { AddressBook } from '../state/address-book.ts'
-import { type AnyAddress, balancerTag, poolTag, serverTag, type Tag } from '../table/tag.ts'
+import {
+  type AnyAddress,
+  balancerTag,
+  poolTag,
+  serverTag,
+  servingTag,
+  type Tag,
+} from '../table/tag.ts'
 import { hashText } from '../table/text-hash.ts'
 import { invalidateDevice } from './learned.ts'
 import { TaskAddresses } from './task-addresses.ts'
@@ -199,13 +207,14 @@ export class Balancers {
       const after =
         vips.length + kept.length === 0
           ? undefined
-          : new VirtualBalancer(vips, kept, isV6 ? this.#book : undefined)
+          : new VirtualBalancer(balancerTag(router.id), vips, kept, isV6 ? this.#book : undefined)
       if (before === undefined && after === undefined) continue
       router[field] = after
-      if (isV6) this.#replaceNumbers(before, after)
       if (hasLostService(before, after)) this.reduced.add(router)
       if (shapeOf(before) !== shapeOf(after)) invalidateBalancer(router, tags)
+      else if (before !== undefined && after !== undefined) pushMoved(before, after, tags)
       pushChanged(before, after, tags)
+      if (isV6) this.#replaceNumbers(before, after)
     }
     if ((router.balancer ?? router.balancer6) === undefined) this.#routers.delete(router)
     else this.#routers.add(router)
@@ -299,12 +308,40 @@ function compileMember(member: PoolMember, pool: BalancerPool, book: AddressBook
 
 /** Returns a fingerprint of the settings that determine which packets are balanced. */
 function shapeOf(balancer: VirtualBalancer | undefined): string {
-  const vips = balancer?.vips.map((vip) => {
-    const { id, address, port, protocol, isSticky, members } = vip
-    const servers = members.map((member) => [member.id, member.address, member.port])
-    return [id, address, port, protocol, isSticky, vip.poolTag, servers]
-  })
-  return JSON.stringify([vips, balancer?.former])
+  const vips = balancer?.vips.map(({ id, address, port, protocol, poolTag, pool }) => [
+    id,
+    address,
+    port,
+    protocol,
+    poolTag,
+    pool,
+  ])
+  return JSON.stringify(vips ?? null)
+}
+
+/** Returns a fingerprint of the services at each address. */
+function servicesOf({ vips, former }: VirtualBalancer): ReadonlyMap<number, string> {
+  const services = new Map<number, string>()
+  const add = (address: number, service: string) =>
+    services.set(address, `${services.get(address) ?? ''}${service}\n`)
+  for (const vip of vips)
+    for (const { id, address, port } of vip.members) add(address, `${vip.id} ${id} ${port}`)
+  for (const { protocol, address, port } of former) add(address, `${protocol} ${port}`)
+  return services
+}
+
+/** Pushes the tags for the addresses at which a member has come or gone. */
+function pushMoved(before: VirtualBalancer, after: VirtualBalancer, tags: Tag[]): void {
+  const [was, now] = [servicesOf(before), servicesOf(after)]
+  const addresses = [...was.keys(), ...now.keys()]
+  const moved = new Set(addresses.filter((at) => was.get(at) !== now.get(at)))
+  const whole = after.ipv6 === undefined ? 32 : 128
+  for (const number of moved) {
+    const address = after.addressOf(number)
+    for (let bits = 0; bits <= whole; bits++) tags.push(servingTag(after.tag, address, bits))
+  }
+  for (const { members, poolTag: pool } of [...before.vips, ...after.vips])
+    for (const { address, tag } of members) if (moved.has(address)) tags.push(tag, pool)
 }
 
 function hasLostService(
@@ -331,7 +368,7 @@ function pushChanged(
       if (was === undefined) continue
       const isSame = was.keeps === member.keeps && was.keepsSticky === member.keepsSticky
       if (!isSame) tags.push(member.tag)
-      if (was.share !== member.share) tags.push(pool)
+      if (!isSame || was.share !== member.share) tags.push(pool)
     }
 }
 

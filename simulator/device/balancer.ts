@@ -12,7 +12,7 @@
 import type { PoolChoice } from '../../packet/ct.ts'
 import type { AddressBook } from '../state/address-book.ts'
 import { Distinguisher, Distinguisher6 } from '../table/distinguisher.ts'
-import type { Tag } from '../table/tag.ts'
+import type { AnyAddress, Tag } from '../table/tag.ts'
 
 /** The limits of load balancers. */
 export const limits = {
@@ -204,6 +204,8 @@ export interface Service extends Server {
 
 /** The VIPs of one router and address family, indexed for lookup. */
 export class VirtualBalancer {
+  /** The `balancerTag` of its router. */
+  readonly tag: Tag
   readonly vips: readonly VirtualVip[]
   /** The services in no pool whose direct connections are tracked (direct.ts): former members, and Swarm tasks. */
   readonly former: readonly Service[]
@@ -223,7 +225,13 @@ export class VirtualBalancer {
   readonly #servers = new Map<number, Set<number>>()
 
   /** `needed` services stay if no VIP has them. `book` is given for IPv6. */
-  constructor(vips: readonly VirtualVip[], needed: readonly Service[], book?: AddressBook) {
+  constructor(
+    tag: Tag,
+    vips: readonly VirtualVip[],
+    needed: readonly Service[],
+    book?: AddressBook,
+  ) {
+    this.tag = tag
     this.vips = vips
     for (const vip of vips) {
       this.#vips.set(vip.address, [...this.vipsAt(vip.address), vip])
@@ -260,6 +268,11 @@ export class VirtualBalancer {
   /** Returns the VIPs that have an address. */
   vipsAt(address: number): readonly VirtualVip[] {
     return this.#vips.get(address) ?? []
+  }
+
+  /** Returns the address for which the balancer has a number. */
+  addressOf(number: number): AnyAddress {
+    return this.ipv6?.book.wordsOf(number) ?? number >>> 0
   }
 
   /** Returns an address of a VIP or member as in a flow key. */

@@ -27,9 +27,22 @@ export function siblingsTag(port: string): Tag {
   return named(`siblings:${port}`)
 }
 
-/** Returns the tag of the addresses and ports of a router's VIPs and members, and of where they are tracked. */
+/** Returns the tag of the addresses and ports of a router's VIPs, and of where they are tracked. */
 export function balancerTag(router: string): Tag {
   return named(`balancer:${router}`)
+}
+
+/** Returns the tag of a balancer's members within a prefix. A prefix of 0 bits stands for all members. */
+export function servingTag(balancer: Tag, address: AnyAddress, bits: number): Tag {
+  if (typeof address === 'number') return hashOf(balancer, leading(address, bits), bits, 0)
+  return address.reduce(
+    (tag, word, at) => hashOf(tag, leading(word, bits - 32 * at), bits, 0),
+    balancer,
+  )
+}
+
+function leading(word: number, bits: number): number {
+  return bits <= 0 ? 0 : word >>> (32 - Math.min(bits, 32))
 }
 
 /** Returns the tag of the tunnel to the host with an origin. 0 stands for all hosts. */

@@ -93,7 +93,7 @@ for (const family of [4, 6] as const)
       }
     })
 
-    test(`a pool goes on when a host dies, and a repeated SYN gets another member: ${where}`, (t) => {
+    test(`a pool continues when a host dies, and a repeated SYN gets another member: ${where}`, (t) => {
       const { cluster, all, change } = start(family, balances, 'tcp')
       cluster.host('h2').isDead = true
       cluster.isBlocked = (from, to) => from === 'h2' || to === 'h2'

@@ -236,10 +236,12 @@ test('a lookup narrows the prepared flows, and rarely needs a new search', async
   let searches = 0
   for (let at = 1; at <= 140; at++) {
     const subnet = 0x4000_0000 + ((at * 648_055) % 2 ** 21) * 256
-    const before = site.forwarder.status().flows
+    const before = site.forwarder.status()
     site.setResolved(hostile, '*.example', [formatIp(subnet + 1)])
+    const after = site.forwarder.status()
     // The flows that remain before any preparation are those that a killed agent would leave.
-    if (site.forwarder.status().flows < before) searches++
+    t.is(after.flows, before.flows)
+    if (after.invalidated > before.invalidated) searches++
     t.deepEqual([isSent(formatIp(subnet + 1)), isSent(formatIp(subnet + 2))], [true, false])
     t.true(talk.continues() && new Talk(site, hostile, server, 22).opens())
   }
