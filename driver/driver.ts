@@ -10,6 +10,8 @@ import type { Source } from '../runtime/trigger.ts'
 import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { DeadHosts } from '../topology/liveness.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
+import { Membership } from './balance/membership.ts'
+import { Readiness } from './balance/readiness.ts'
 import { handleCni } from './cni/cni.ts'
 import { type Containers, startContainers } from './container/containers.ts'
 import type { Examined } from './container/examined.ts'
@@ -21,6 +23,7 @@ import { EngineDns } from './dns/engine-dns.ts'
 import { type HostsFiles, NameSync } from './dns/sync.ts'
 import { Takeovers } from './dns/takeovers.ts'
 import { answerUnrouted } from './dns/unrouted-proxy.ts'
+import { type OpenRoutes, VipRoutes } from './dns/vip-routes.ts'
 import type { DockerClient } from './engine/docker.ts'
 import { KnownEngine } from './engine/known-engine.ts'
 import { DockerMirror } from './engine/mirror.ts'
@@ -44,6 +47,7 @@ import { followStoredLists } from './reconcile/stored-lists.ts'
 import type { Sandboxes } from './sandboxes.ts'
 import { LocalTasks } from './swarm/local-tasks.ts'
 import { ServiceWatch } from './swarm/service-watch.ts'
+import type { VipPorts } from './vip-ports.ts'
 
 /** The agent's access to containers. */
 export interface ContainerAccess {
@@ -54,6 +58,7 @@ export interface ContainerAccess {
   /** The namespaces in which the DNS servers for those names run. */
   readonly sandboxes: Sandboxes
   readonly readSandbox: ReadSandbox
+  readonly openRoutes: OpenRoutes
   /** The interfaces that other drivers have given to containers. */
   readonly sandboxLinks: SandboxLinks
 }
@@ -80,6 +85,7 @@ export interface DriverDependencies {
   readonly settled: (revision: Revision) => Promise<void>
   /** Resolves the address and port through which this host reaches a published TCP port. */
   readonly resolvePublishedPort?: PortResolver | undefined
+  readonly vipPorts: VipPorts
   /** The memory that the agent may use. It determines the capacity of the port proxy. */
   readonly memoryBytes: number
   /** Overrides of the default intervals in milliseconds, for tests. */
@@ -110,6 +116,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   const passMs = timers?.reconcile
   const docker = new DockerMirror(scope, { client, store, host, driver, isManaged, passMs })
   const { names } = docker
+  dependencies.vipPorts.docker = docker
   const { ports, proxiedClients } = startPorts(scope, dependencies, names)
   const state = createState(scope, dependencies, names, ports)
   const engine = new KnownEngine(scope, join(settings.stateDir, 'docker-engine'))
@@ -124,6 +131,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     files,
     sandboxes,
     liveness,
+    linkEvents: links,
     passMs,
   })
   new Takeovers(scope, state, liveness)
@@ -146,6 +154,8 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   })
   new ServiceWatch(scope, { store, docker, engine })
   new LocalTasks(scope, { store, host, docker })
+  new Membership(scope, { state, docker, containers, readSandbox })
+  new Readiness(scope, { state, docker, records: containers.records })
   followHostPeers(scope, state, links)
   followSharedLists(scope, state)
   followStoredLists(scope, state, names)
@@ -162,6 +172,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     records,
     engineDns,
     nameSync,
+    vipRoutes: new VipRoutes(scope, state, docker, access.openRoutes),
     hasRemovedSandbox,
     isDockerStarting: () => docker.mayBeStarting,
     checkTask: (task: Examined) => checkTask({ store, client }, task),
@@ -205,7 +216,7 @@ function startPorts(scope: Scope, dependencies: DriverDependencies, names: Names
 
 function createState(
   scope: Scope,
-  { store, hostId: host, links, settled, timers, settings }: DriverDependencies,
+  { store, hostId: host, links, settled, timers, settings, vipPorts }: DriverDependencies,
   names: Names,
   ports: HostPorts,
 ): DriverState {
@@ -220,6 +231,7 @@ function createState(
     pending: new PendingDeletions(),
     locks: new KeyedMutex(),
     ports,
+    vipPorts,
     exposedPorts: new Map(),
     report: (what) => scope.health.recordRepair(replaceIds(what, names)),
     warn: (what) => scope.warn(replaceIds(what, names)),

@@ -1,6 +1,7 @@
 /** The index keys (marks) of an object: the objects that it references and the values that it claims exclusively. */
 
 import { canonicalAddress, isIpv6, subnetOf } from './cidr.ts'
+import { isOfService } from './generated.ts'
 import type {
   BridgePort,
   Condition,
@@ -93,6 +94,11 @@ export function servedMark(endpoint: string): string {
   return `served by ${endpoint}`
 }
 
+/** Returns the mark of the manual VIPs and members that have an address, unless a running container's endpoint has. */
+export function reservedMark(address: string): string {
+  return `reserved ${canonicalAddress(address)}`
+}
+
 /** Returns the mark of a network's endpoints that have a policy. */
 export function policyMark(network: string): string {
   return `policy ${network}`
@@ -146,7 +152,10 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
     case 'bgpNetwork':
       return [named('router', 'router', value.router)]
     case 'poolMember':
-      return [named('pool', 'balancerPool', value.pool)]
+      return [
+        named('pool', 'balancerPool', value.pool),
+        ...optional('copyOf', 'poolMember', value.copyOf),
+      ]
     case 'vip':
       return [
         named('loadBalancer', 'loadBalancer', value.loadBalancer),
@@ -261,7 +270,8 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
       return [{ mark: `bgp network ${value.router} ${subnetOf(value.prefix)}`, problem }]
     }
     case 'poolMember':
-      return value.copyOf === undefined ? [serverClaim(value)] : []
+      // The endpoint of a generated member is unique already.
+      return (value.container ?? !value.endpoint) ? [serverClaim(value)] : []
     case 'balancerPool':
     case 'healthMonitor':
     case 'bridge':
@@ -389,7 +399,9 @@ function plainMarksOf({ kind, value }: Entry): readonly string[] {
   if (kind === 'pool') return subnetMarks(kind, value.subnet)
   if (kind === 'natShare') return [natZoneMark(value.zone)]
   if (kind === 'balancerPool') return value.label ? [labelPoolMark(value.label.bridge)] : []
-  if (kind === 'poolMember') return value.endpoint ? [servedMark(value.endpoint)] : []
+  if (kind === 'poolMember' && value.endpoint) return [servedMark(value.endpoint)]
+  if (kind === 'poolMember' || kind === 'vip')
+    return isOfService(value.pool) ? [] : [reservedMark(value.address)]
   if (kind === 'network')
     return [
       ...[...value.subnets, ...value.subnets6].flatMap(({ subnet }) => subnetMarks(kind, subnet)),
@@ -506,9 +518,10 @@ export function listenClaim({ loadBalancer, address, protocol, port }: Vip): Cla
 }
 
 /** Returns the claim that prevents a server from being in a pool twice. */
-export function serverClaim({ pool, address, port, container }: PoolMember): Claim {
+export function serverClaim({ pool, address, port, container, project }: PoolMember): Claim {
+  const name = container && (project ? `${project}/${container}` : container)
   const family = isIpv6(address) ? ' (IPv6)' : ''
-  const where = container ? `${container}:${port}${family}` : `${canonicalAddress(address)}:${port}`
+  const where = name ? `${name}:${port}${family}` : `${canonicalAddress(address)}:${port}`
   return {
     mark: `member ${pool} ${where}`,
     problem: `${where} is already in pool ${pool}; use the existing member`,

@@ -8,7 +8,7 @@ import { addressOf } from '../../topology/cidr.ts'
 import { mayWriteFormat } from '../../topology/host-format.ts'
 import type { DeadHosts } from '../../topology/liveness.ts'
 import type { DockerName, Endpoint, Network } from '../../topology/model.ts'
-import { namedVipsOn } from '../../topology/named-vip.ts'
+import { labelVipsOn, namedVipsOn } from '../../topology/named-vip.ts'
 import { tasksPrefix } from '../../topology/policy/name-scope.ts'
 import { deviceMark } from '../../topology/references.ts'
 import { marked, referrers } from '../../topology/referrers.ts'
@@ -16,6 +16,7 @@ import type { Change, Draft, Reader, Store } from '../../topology/store/store.ts
 import { type Container, provenServiceOf, readListed, type Service } from '../container/record.ts'
 import type { ContainerRecords } from '../container/records.ts'
 import type { DockerContainer } from '../engine/docker.ts'
+import { vipNamesOf } from '../model/balance/label-pool.ts'
 import { balancedNetworks } from '../model/network/balancer.ts'
 import {
   correctMembers,
@@ -27,6 +28,7 @@ import {
 import { putRenamed } from '../model/policy/renamed.ts'
 import type { HostEntry } from './hosts-file.ts'
 import { NameOwners } from './owners.ts'
+import { affectsVipNames } from './vip-names.ts'
 
 const limits = {
   /** The maximum number of objects in a transaction. */
@@ -63,6 +65,14 @@ export function sharedNetworks({ store, host }: HostContext): readonly Network[]
     )
 }
 
+/** Returns the networks of this host's engine that have a VIP of the label. */
+export function vipNetworks({ store, host }: HostContext): readonly Network[] {
+  return store
+    .list('network')
+    .filter((network) => network.cni === undefined && (network.host ?? host) === host)
+    .filter(({ bridge }) => labelVipsOn(store, bridge).length > 0)
+}
+
 /** Returns this host's networks to which another host could attach by name (driver/model/network/attach.ts). */
 export function attachableNetworks({ store, host }: HostContext): readonly Network[] {
   // The first host of a cluster is in a tunnel zone. A joining host needs its names to describe a conflict.
@@ -74,6 +84,7 @@ export function attachableNetworks({ store, host }: HostContext): readonly Netwo
 
 /** A container on another host. `names` are those that lead to it first. */
 export interface RemoteEntry extends HostEntry {
+  readonly endpoint: string
   /** The names that another container has taken over. The C library reorders a hosts file, so only DNS has them. */
   readonly laterNames: readonly string[]
   /** The names that it has taken over from this host, and for which it precedes the local container. */
@@ -102,7 +113,7 @@ export function remoteContainers(
         // An entry without names would keep its lines.
         if (names.length === 0 && stored.length > 0) return []
         return [address, address6].flatMap((cidr) =>
-          cidr ? { address: addressOf(cidr), names, laterNames, takenNames } : [],
+          cidr ? { address: addressOf(cidr), endpoint: id, names, laterNames, takenNames } : [],
         )
       })
   }
@@ -120,6 +131,7 @@ export function affectsNames({ store, host }: HostContext, change: Change): bool
       (network) => (network.host ?? host) === host,
     )
   }
+  if (affectsVipNames(change)) return true
   // The first other host needs the names and services of all containers.
   if (kind === 'addressGroup' || kind === 'host') return before === undefined
   // The last outdated agent may have gone, so that names can have the current format.
@@ -183,10 +195,11 @@ function listedFields(
   container: Named,
   names: readonly string[],
   stored: DockerName | undefined,
+  vipNames: readonly string[],
 ): Pick<DockerName, 'project' | 'otherNames'> {
   // The proof may be missing only because the agent has lost its records.
   if (container.unproven !== undefined) {
-    const { project, otherNames } = stored ?? {}
+    const { project, otherNames = vipNames.length > 0 ? [...vipNames] : undefined } = stored ?? {}
     return { ...(project && { project }), ...(otherNames && { otherNames }) }
   }
   const { name, project } = container.service ?? {}
@@ -194,6 +207,7 @@ function listedFields(
   const tasks = container.swarmService === undefined ? [] : shared
   const otherNames = namesToStore([
     ...(name === undefined || names.includes(name) ? [] : [name]),
+    ...vipNames.filter((vip) => vip !== name && !names.includes(vip)),
     ...tasks.map((alias) => tasksPrefix + alias),
   ])
   return { ...(project && { project }), ...(otherNames.length > 0 && { otherNames }) }
@@ -223,7 +237,9 @@ export function putKnownNames(
     if (networkNames.length > 0 && draft.get('dockerName', networkId) === undefined)
       putNames(draft, { id: networkId, host, names: networkNames })
     if (container === undefined || names.length === 0) continue
-    const listed = mayWriteFormat(draft, host) && listedFields(container, names, undefined)
+    const listed =
+      mayWriteFormat(draft, host) &&
+      listedFields(container, names, undefined, vipNamesOf(draft, id))
     const service = serviceField(draft, provenServiceOf(container))
     putNames(draft, { id, host, names, ...service, ...listed })
   }
@@ -237,7 +253,9 @@ export async function writeNames(
   listed: readonly DockerContainer[],
 ): Promise<void> {
   const detailed = new Set(
-    [...sharedNetworks({ store, host }), ...policyNetworks({ store, host })].map(({ id }) => id),
+    [sharedNetworks, policyNetworks, vipNetworks]
+      .flatMap((list) => list({ store, host }))
+      .map(({ id }) => id),
   )
   const needsAliases = (network: string, id: string) =>
     detailed.has(network) || hasAliases(store, id)
@@ -251,7 +269,8 @@ export async function writeNames(
     const { takeovers, isRenamed, project, otherNames } = stored ?? {}
     const kept = { ...(takeovers && { takeovers }), ...(isRenamed && { isRenamed }) }
     const mayList = isCurrent || (project ?? otherNames) !== undefined
-    const fields = container && mayList && listedFields(container, names, stored)
+    const fields =
+      container && mayList && listedFields(container, names, stored, vipNamesOf(store, id))
     const value = { id, host: owner, names, ...serviceField(store, service), ...fields, ...kept }
     if (names.length > 0 && !isDeepStrictEqual(stored, value)) wanted.push(value)
   }

@@ -23,6 +23,7 @@ import { HostPorts } from '../../driver/host-ports.ts'
 import { PendingDeletions } from '../../driver/pending-deletion.ts'
 import type { CallContext } from '../../driver/plugin/call.ts'
 import { openPluginSockets, type PluginSocketDependencies } from '../../driver/sockets.ts'
+import { VipPorts } from '../../driver/vip-ports.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { KeyedMutex } from '../../runtime/mutex.ts'
 import { Scope } from '../../runtime/scope.ts'
@@ -91,6 +92,7 @@ export function fakeAccess(links: FakeLinks, root: string): ContainerAccess {
     hostsFiles: { root, hold: () => false },
     sandboxes: { enter: (_, work) => work(), nft: async () => ({ code: 0, stderr: '' }) },
     readSandbox: () => 'gone',
+    openRoutes: () => ({ routes: () => [], setRoute() {}, removeRoute() {}, close() {} }),
     sandboxLinks: new FakeSandboxLinks(),
   }
 }
@@ -137,6 +139,7 @@ export async function startAgent(t: ExecutionContext, given: AgentSettings = {})
     ...shared,
     client: docker.client,
     access,
+    vipPorts: new VipPorts(scope, { ...shared, stateDir: dir }),
     liveness: new FakeLiveness(),
   })
   await driver.docker.listContainers()
@@ -185,6 +188,7 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
     pending: new PendingDeletions(),
     locks: new KeyedMutex(),
     ports: new HostPorts(1_024, (client) => client.destroy()),
+    vipPorts: { holderOf: () => undefined, ownerOf: async () => undefined },
     exposedPorts: new Map(),
     isDockerStarting: () => false,
     hasRemovedSandbox: () => false,
@@ -198,6 +202,7 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
       fixedMacs: new Set(),
       ofEndpoint: () => undefined,
       isOfCompose: () => undefined,
+      originOf: () => undefined,
       projects: new Projects({ present: () => [], onChange() {}, warn() {} }),
     },
     engineDns: {
@@ -206,7 +211,8 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
       prepareCheck: async () => {},
       checkInternal() {},
     },
-    nameSync: { prepareNames() {} },
+    nameSync: { prepareNames: async () => {}, withdrawNames: async () => {} },
+    vipRoutes: { join: () => [] },
     report: () => {},
     warn: () => {},
   }
