@@ -12,7 +12,7 @@
 import type { PoolChoice } from '../../packet/ct.ts'
 import type { AddressBook } from '../state/address-book.ts'
 import { Distinguisher, Distinguisher6 } from '../table/distinguisher.ts'
-import type { Tag } from '../table/tag.ts'
+import type { AnyAddress, Tag } from '../table/tag.ts'
 
 /** The limits of load balancers. */
 export const limits = {
@@ -124,9 +124,10 @@ export class VirtualVip {
     return this.#able
   }
 
-  memberAt(address: number, port: number): VirtualMember | undefined {
+  /** Returns the member with an address and a port, if it keeps its established connections. */
+  keeperAt(address: number, port: number): VirtualMember | undefined {
     for (const member of this.members)
-      if (member.address === address && (member.port === port || member.port === anyPort))
+      if (isAt(member, address, port) && (this.isSticky ? member.keepsSticky : member.keeps))
         return member
     return undefined
   }
@@ -203,6 +204,8 @@ export interface Service extends Server {
 
 /** The VIPs of one router and address family, indexed for lookup. */
 export class VirtualBalancer {
+  /** The `balancerTag` of its router. */
+  readonly tag: Tag
   readonly vips: readonly VirtualVip[]
   /** The services in no pool whose direct connections are tracked (direct.ts): former members, and Swarm tasks. */
   readonly former: readonly Service[]
@@ -222,7 +225,13 @@ export class VirtualBalancer {
   readonly #servers = new Map<number, Set<number>>()
 
   /** `needed` services stay if no VIP has them. `book` is given for IPv6. */
-  constructor(vips: readonly VirtualVip[], needed: readonly Service[], book?: AddressBook) {
+  constructor(
+    tag: Tag,
+    vips: readonly VirtualVip[],
+    needed: readonly Service[],
+    book?: AddressBook,
+  ) {
+    this.tag = tag
     this.vips = vips
     for (const vip of vips) {
       this.#vips.set(vip.address, [...this.vipsAt(vip.address), vip])
@@ -261,6 +270,11 @@ export class VirtualBalancer {
     return this.#vips.get(address) ?? []
   }
 
+  /** Returns the address for which the balancer has a number. */
+  addressOf(number: number): AnyAddress {
+    return this.ipv6?.book.wordsOf(number) ?? number >>> 0
+  }
+
   /** Returns an address of a VIP or member as in a flow key. */
   wordsOf(address: number): Uint32Array {
     return Uint32Array.from(this.ipv6?.book.wordsOf(address) ?? [address, 0, 0, 0])
@@ -297,6 +311,11 @@ export class VirtualBalancer {
 
 /** The address and port at which a member receives connections. */
 export type Server = Pick<VirtualMember, 'address' | 'port'>
+
+/** Returns whether a server receives the connections to an address and a port. */
+export function isAt(server: Server, address: number, port: number): boolean {
+  return server.address === address && (server.port === port || server.port === anyPort)
+}
 
 function byId(member: VirtualMember, other: VirtualMember): number {
   return member.id < other.id ? -1 : member.id > other.id ? 1 : 0
