@@ -98,8 +98,8 @@ export const dockerProblems = {
   'dns-entry-limit': (p: { limit: number; entries: number }) =>
     `containers can resolve only ${p.limit} of the ${p.entries} addresses of their peers; use smaller networks`,
   'hosts-file-write-failed': ({ reason }: Failure) =>
-    `containers on this host cannot resolve containers on other hosts (${reason}); give the agent ` +
-    'write access to that file, or use --add-host',
+    `containers on this host cannot resolve VIPs or containers on other hosts (${reason}); ` +
+    'give the agent write access to that file, or use --add-host',
   'dns-server-failed': (p: Container & Failure & { sandbox: string }) =>
     `container ${p.container} cannot resolve the names that the agent serves by DNS ` +
     `(${p.reason}); check that the agent can run nft and open ${p.sandbox}`,

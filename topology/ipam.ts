@@ -22,6 +22,7 @@ import { TopologyError } from './error.ts'
 import type { Address, Pool } from './model.ts'
 import { requireRecovered } from './recovery.ts'
 import { networksOverlapping, poolsOverlapping, referrers } from './referrers.ts'
+import { isReserved, vipAt } from './reserved-address.ts'
 import type { Draft } from './store/store.ts'
 import { addressId, subnetOf } from './validate/pool.ts'
 
@@ -160,9 +161,14 @@ export function requestAddress(draft: Draft, poolId: string, request: AddressReq
   }
   const allocated =
     request.address === undefined
-      ? takeFree(draft, pool, request.lowest)
+      ? takeFree(draft, pool, request)
       : formatAddress(checkRequested(draft, pool, request.address))
   const gateway = request.gateway ?? false
+  const vip = gateway || request.address === undefined ? undefined : vipAt(draft, pool, allocated)
+  if (vip !== undefined) {
+    const what = `address ${allocated} belongs to VIP ${vip.name ?? vip.id}`
+    throw new TopologyError('CONFLICT', `${what}; choose another address, or delete the VIP`)
+  }
   const { host } = request
   const id = addressId(poolId, allocated)
   draft.put('address', { id, pool: poolId, address: allocated, gateway, ...(host && { host }) })
@@ -276,21 +282,27 @@ function blockAfter({ bits, prefixLength }: Block, last: bigint): Block {
   return blockOf(bits, inside.last + 1n, prefixLength)
 }
 
-function takeFree(draft: Draft, pool: Pool, lowest: bigint | undefined): string {
+function takeFree(draft: Draft, pool: Pool, { lowest, gateway }: AddressRequest): string {
   const { bits } = subnetOf(pool)
   const next = parseAddress(pool.next ?? '')?.value ?? 0n
+  let reserved = 0
   for (const { value, after } of freeOrder(pool, lowest ?? next)) {
     const text = formatAddress({ bits, value })
-    // Every step but the last finds an allocated address, so their number bounds the loop.
+    // Every step but the last finds an allocated or reserved address, so their number bounds the loop.
     if (draft.get('address', addressId(pool.id, text)) !== undefined) continue
+    if (gateway !== true && isReserved(draft, pool, text)) {
+      reserved++
+      continue
+    }
     // First fit never moves the cursor back, so that next fit can take over without reusing an address.
     if (lowest === undefined || value >= next)
       draft.put('pool', { ...pool, next: formatAddress({ bits, value: after }) })
     return text
   }
   const where = pool.range ?? pool.subnet
+  const note = reserved > 0 ? ` (${reserved} by VIPs or members of load balancers)` : ''
   throw invalid(
-    `pool ${pool.id}: all addresses of ${where} are in use; release some, or use a larger subnet`,
+    `pool ${pool.id}: all addresses of ${where} are in use${note}; release some, or use a larger subnet`,
   )
 }
 

@@ -3,6 +3,7 @@ import { cachedByIdentity } from '../values/cache.ts'
 import { formatAddress, parseAddress } from './cidr.ts'
 import { allocationRange } from './ipam.ts'
 import type { Pool } from './model.ts'
+import { isReserved } from './reserved-address.ts'
 import type { Change, Store } from './store/store.ts'
 import { addressId, subnetOf } from './validate/pool.ts'
 
@@ -49,8 +50,16 @@ export function lowestFree(store: Store, pool: Pool): bigint {
   const { bits } = subnetOf(pool)
   const scanned = index.get(pool.id) ?? { low, end: low, gaps: new Set() }
   index.set(pool.id, scanned)
-  const isTaken = (value: bigint) =>
-    store.get('address', addressId(pool.id, formatAddress({ bits, value }))) !== undefined
-  while (scanned.end <= high && isTaken(scanned.end)) scanned.end++
-  return [...scanned.gaps].reduce((lowest, gap) => (gap < lowest ? gap : lowest), scanned.end)
+  const textOf = (value: bigint) => formatAddress({ bits, value })
+  // A search that started at a reserved address would read all allocated addresses after it.
+  const isKept = (value: bigint) => isReserved(store, pool, textOf(value))
+  for (; scanned.end <= high; scanned.end++) {
+    if (store.get('address', addressId(pool.id, textOf(scanned.end))) !== undefined) continue
+    if (!isKept(scanned.end)) break
+    scanned.gaps.add(scanned.end)
+  }
+  return [...scanned.gaps].reduce(
+    (lowest, gap) => (gap < lowest && !isKept(gap) ? gap : lowest),
+    scanned.end,
+  )
 }

@@ -6,7 +6,13 @@
 import { basename } from 'node:path'
 import type { Command } from 'commander'
 import { escapeControls } from '../../text/escape.ts'
-import { addressOf } from '../../topology/cidr.ts'
+import {
+  addressOf,
+  blockCovers,
+  formatAddress,
+  formatBlock,
+  parseBlock,
+} from '../../topology/cidr.ts'
 import type { Network } from '../../topology/model.ts'
 import {
   type NamedObjects,
@@ -26,6 +32,7 @@ const timeoutMs = 120_000
 
 interface Options {
   readonly subnet?: readonly string[]
+  readonly ipRange?: readonly string[]
   readonly ipv6?: boolean
   readonly internal?: boolean
   readonly opt?: readonly string[]
@@ -55,6 +62,11 @@ export function addNetworkCommands(program: Command): void {
       .option('--json', 'Print JSON')
   define('create', 'Create a multi-host network, or attach this host to it if it exists')
     .option('--subnet <cidr>', 'Use this subnet instead of a free one (repeatable)', collect)
+    .option(
+      '--ip-range <cidr>',
+      'Allocate addresses only from this part of a subnet (repeatable)',
+      collect,
+    )
     .option('--ipv6', 'Enable IPv6')
     .option('--internal', 'Disable external connectivity')
     .action((name: string, options: Options) => ensureNetwork(name, options, true))
@@ -99,6 +111,7 @@ async function ensureNetwork(name: string, options: Options, mayCreate: boolean)
   const existing = listed.find(({ Name }) => Name === name) ?? listed.find(isMember)
   if (existing !== undefined) checkExisting(name, existing, members, options, driver)
   const body = requestOf(name, options, driver, members[0])
+  if (options.ipRange !== undefined && members.length > 0) await checkRanges(name, body.IPAM.Config)
   const { Id: id } =
     existing ?? ((await docker(dockerSocket, '/networks/create', body)) as DockerNetwork)
   const [stored] = await withAgent({}, (client) => client.objects('network', { id }))
@@ -158,9 +171,14 @@ function requestOf(name: string, options: Options, driver: string, member: Netwo
   const isIpv6 = (subnet: string) => subnet.includes(':')
   // A family for which the user gives no subnet gets those of the existing network.
   const inherited = known.filter((cidr) => !subnets.some((s) => isIpv6(s) === isIpv6(cidr.subnet)))
-  const Config = [...subnets, ...inherited.map(({ subnet }) => subnet)].map((Subnet) => {
-    const gateway = known.find((range) => range.subnet === Subnet)?.gateway
-    return { Subnet, ...(gateway !== undefined && { Gateway: addressOf(gateway) }) }
+  const all = [...subnets, ...inherited.map(({ subnet }) => subnet)]
+  const ranges = readRanges(options.ipRange, all)
+  const Config = all.map((Subnet) => {
+    const IPRange = ranges.get(Subnet)
+    const stored = known.find((range) => range.subnet === Subnet)?.gateway
+    // Docker would take the gateway from the range.
+    const Gateway = stored ? addressOf(stored) : IPRange && firstHostOf(Subnet)
+    return { Subnet, ...(IPRange && { IPRange }), ...(Gateway && { Gateway }) }
   })
   return {
     Name: name,
@@ -171,6 +189,49 @@ function requestOf(name: string, options: Options, driver: string, member: Netwo
     EnableIPv6: options.ipv6 === true || Config.some(({ Subnet }) => isIpv6(Subnet)),
     IPAM: { Driver: driver, Config, Options: { [networkNameKey]: name } },
     Options: readOptions(options.opt),
+  }
+}
+
+/** Returns the ranges by the subnet that contains each. */
+function readRanges(words: readonly string[] = [], subnets: readonly string[]) {
+  const ranges = new Map<string, string>()
+  for (const word of words) {
+    const fail = (problem: string) => new CommandError(`--ip-range ${word} ${problem}`)
+    const range = parseBlock(word)
+    if (range === undefined) throw fail('is not a valid range; use a form such as 10.1.0.128/25')
+    if (range.value !== range.first) throw fail(`has host bits; use ${formatBlock(range)}`)
+    const subnet = subnets.find((text) => {
+      const block = parseBlock(text)
+      return block !== undefined && blockCovers(block, range)
+    })
+    if (subnets.length === 0) throw fail('needs a subnet; add a --subnet that contains it')
+    if (subnet === undefined)
+      throw fail(`is not within ${subnets.join(' or ')}; choose a range inside a subnet`)
+    if (ranges.has(subnet)) throw fail(`is the second range of ${subnet}; give each subnet one`)
+    ranges.set(subnet, formatBlock(range))
+  }
+  return ranges
+}
+
+function firstHostOf(subnet: string): string | undefined {
+  const block = parseBlock(subnet)
+  return block && formatAddress({ bits: block.bits, value: block.first + 1n })
+}
+
+/** All hosts of a network allocate from one range, which a host that attaches inherits. */
+async function checkRanges(
+  name: string,
+  config: readonly { readonly Subnet: string; readonly IPRange?: string }[],
+): Promise<void> {
+  const pools = await withAgent({}, (client) => client.objects('pool'))
+  for (const { Subnet, IPRange } of config) {
+    const ranges = pools.flatMap(({ subnet, range }) =>
+      subnet === Subnet ? (range ?? subnet) : [],
+    )
+    if (IPRange !== undefined && ranges.length > 0 && !ranges.includes(IPRange))
+      throw new CommandError(
+        `network ${name} allocates from ${ranges[0]}; omit --ip-range, or first remove the network on all hosts`,
+      )
   }
 }
 

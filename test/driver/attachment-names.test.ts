@@ -71,6 +71,28 @@ test('Podman containers resolve each other across hosts, until DEL', async (t) =
   t.notRegex(one.kernel.filters.get('web') ?? '', /chain/)
 })
 
+test('a Podman container resolves the VIPs of its bridge', async (t) => {
+  const { store } = await contextOf(t)
+  const { call, resolverOf } = await startHost(t, store, 'one')
+  await call('ADD', 'web')
+  await store.transact((draft) => {
+    const { bridge = '', router } = draft.list('network')[0] ?? {}
+    draft.put('loadBalancer', { id: 'lb', router, adminUp: true })
+    for (const [at, name] of ['api', 'web'].entries()) {
+      const pool = `label:${name}`
+      const common = { loadBalancer: 'lb', adminUp: true }
+      const label = { bridge, project: 'shop', name }
+      draft.put('balancerPool', { ...common, id: pool, peerNames: [`shop_${name}`, name], label })
+      const vip = { pool, protocol: 'tcp', port: 0, persistence: 'none' } as const
+      draft.put('vip', { ...common, ...vip, id: `${pool}:tcp`, address: `198.19.0.${at + 1}` })
+    }
+  })
+  const resolve = resolverOf('web')
+  for (const name of ['api', 'api.blue', 'shop_api.dns.podman'])
+    await eventually(t, () => resolve(name), '198.19.0.1')
+  t.deepEqual([await resolve('web'), await resolve('shop_web')], ['10.9.0.2', '198.19.0.2'])
+})
+
 test('an attachment without names gets no DNS server', async (t) => {
   const { store } = await contextOf(t)
   const { call, kernel } = await startHost(t, store, 'one')

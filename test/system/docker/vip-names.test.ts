@@ -30,34 +30,18 @@ function serve(engine: Engine, name: string, network: string, ...flags: string[]
   return engine.mustDocker('run', '-d', ...named, ...flags, image, ...server)
 }
 
-let count = 0
-
 /** Starts a web server behind a VIP, and returns the address of the VIP. */
 async function member(engine: Engine, name: string, network: string, ...flags: string[]) {
-  await serve(engine, `${name}-1`, network, ...flags)
-  const id = await engine.mustDocker('network', 'inspect', '-f', '{{.Id}}', network)
-  const { bridge, router } = (await engine.objects('network')).find((n) => n.id === id.trim()) ?? {}
-  const [pool, loadBalancer, address] = [
-    `label:${name}`,
-    `label:${router}`.slice(0, 40),
-    `198.19.0.${++count}`,
-  ]
-  const own = await engine.address(`${name}-1`, network)
-  const endpoint = (await engine.objects('endpoint')).find((e) => e.address === `${own}/24`)?.id
-  const vip = { loadBalancer, pool, address, port: 0, persistence: 'none', adminUp: true }
-  await engine.put(
-    ['loadBalancer', { id: loadBalancer, router, adminUp: true }],
-    [
-      'balancerPool',
-      { id: pool, loadBalancer, adminUp: true, peerNames: [name], label: { bridge, name } },
-    ],
-    ['vip', { id: `${pool}:tcp`, protocol: 'tcp', ...vip }],
-    [
-      'poolMember',
-      { id: `${pool}:1`, pool, address: own, port: 0, weight: 1, adminUp: true, endpoint },
-    ],
-  )
-  return address
+  await serve(engine, `${name}-1`, network, '--label', `org.midonet.vip=${name}`, ...flags)
+  const pool = await poolOf(engine, name)
+  const members = async () =>
+    (await engine.objects('poolMember')).filter((one) => one.pool === pool)
+  await waitFor('a ready member', members, (all) => all.some(({ unready }) => !unready))
+  return String((await engine.objects('vip')).find((vip) => vip.pool === pool)?.address)
+}
+
+async function poolOf(engine: Engine, name: string) {
+  return (await engine.objects('balancerPool')).find(({ peerNames }) => `${peerNames}` === name)?.id
 }
 
 const asked = (name: string) => `nslookup -type=a ${name} 127.0.0.11 | sed -n 's/^Address: //p'`
@@ -116,13 +100,43 @@ test.serial('the first lookup of a container finds a VIP, on a network of one ho
     }
 })
 
+test.serial(
+  "a member finds its VIP at once, which leaves another project's container its name",
+  async (t) => {
+    const [h0, h1] = [cluster.engine(0), cluster.engine(1)]
+    const lookup = async (engine: Engine, name: string, ...flags: string[]) => {
+      const words = ['run', '--rm', '--network', 'shop', ...flags, image, 'sh', '-c', asked(name)]
+      return (await engine.mustDocker(...words)).trim()
+    }
+    const inProject = (project: string) =>
+      [`project=${project}`, 'service=db', 'config-hash=1'].flatMap((label) => [
+        '--label',
+        `com.docker.compose.${label}`,
+      ])
+    const plain = await cluster.container(0, 'db', 'shop')
+    await h1.sleeper('client', 'shop')
+    await waitFor('the remote name', () => run(h1, 'client', asked('db')), plain)
+    const labelled = [...inProject('blog'), '--label', 'org.midonet.vip=db']
+    const address = await lookup(h1, 'db', ...labelled)
+    t.regex(address, /^198\.19\./)
+    await h1.sleeper('member', 'shop', ...labelled)
+    for (const engine of [h0, h1]) {
+      await eventually(t, () => lookup(engine, 'blog_db'), address)
+      t.is(await lookup(engine, 'db', ...inProject('blog')), address)
+      t.is(await lookup(engine, 'db', ...inProject('wiki')), plain)
+    }
+    await h0.mustDocker('rm', '-f', 'db')
+    await eventually(t, () => run(h1, 'client', asked('db')), address)
+  },
+)
+
 test.serial('a container has a route to each VIP that its default route may miss', async (t) => {
   const h0 = cluster.engine(0)
   const create = (name: string, subnet: string, ...flags: string[]) =>
     h0.mustDocker('network', 'create', '-d', 'midonet', '--subnet', subnet, ...flags, name)
   await create('a-front', '10.9.0.0/24')
   await create('back', '10.10.0.0/24')
-  await create('closed', '10.11.0.0/24', '--internal', '-o', 'org.midonet.router=closed')
+  await create('closed', '10.11.0.0/24', '--internal')
   await create('docker', '10.12.0.0/24', '-o', 'org.midonet.gateway=docker')
   for (const network of ['back', 'closed', 'docker']) {
     const name = `on-${network}`
@@ -144,8 +158,7 @@ test.serial('a container has a route to each VIP that its default route may miss
   t.is(await run(h0, 'on-back', fetched('to-closed')), 'to-closed-1')
 
   await h0.mustDocker('rm', '-f', 'to-closed-1')
-  const pools = await h0.objects('balancerPool')
-  const id = pools.find(({ peerNames }) => `${peerNames}` === 'to-closed')?.id
+  const id = await poolOf(h0, 'to-closed')
   const operations = [{ op: 'delete', kind: 'balancerPool', id, cascade: true }]
   await h0.post('/v1/transaction', { operations })
   await eventually(t, () => run(h0, 'on-closed', `${routes}; grep to-closed /etc/hosts`), '')
