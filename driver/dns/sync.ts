@@ -152,8 +152,10 @@ export class NameSync {
       hostsFile: containers.directory.hostsFileOf(id),
       write: () => void (files && this.#updateFile(files, id, names, true)),
       // Docker would answer the name of a VIP with the addresses of containers, which clients keep for ten minutes.
-      serve: names.hasVips ? () => this.#serve(id, sandbox, names) : undefined,
+      serve: names.hasVips && sandbox ? () => this.#serve(id, sandbox, names) : undefined,
     })
+    // The running containers should know a new VIP when its first member starts, so the pass skips its cooldown.
+    if (view.isOnlyMember(network, endpoint)) void this.loop.run()
     if (names.hasVips)
       await orAfter(limits.callMs, this.#serveStarting(), undefined, this.#scope.clock)
   }
@@ -358,17 +360,16 @@ export class NameSync {
     for (const { id, name, endpoints } of this.#dependencies.docker.containers ?? []) {
       const mayBeServed = this.#known.has(id) || this.#inherited.has(id) || this.#servers.has(id)
       if (this.#isUnknown(id) || !mayBeServed) continue
-      // The namespace of a container that stops may be gone.
-      if (endpoints.length > 0 && endpoints.every((endpoint) => this.#left.has(endpoint.id)))
-        continue
       const [sandbox] = endpoints.flatMap((one) => store.get('endpoint', one.id)?.sandbox ?? [])
+      // The namespace of a container that stops may be gone.
+      if (sandbox === undefined || endpoints.every((one) => this.#left.has(one.id))) continue
       await this.#serve(id, sandbox, this.#namesOf(view, id)).catch((error) => {
         isComplete = false
         this.#problem ??= {
           code: 'dns-server-failed',
           container: name,
           reason: errorMessage(error),
-          sandbox: sandbox ?? this.#servers.get(id)?.sandbox ?? '',
+          sandbox,
         }
       })
       await setImmediate()
@@ -380,13 +381,13 @@ export class NameSync {
   }
 
   /** Brings a container's server up to date. Rejects on failure. */
-  #serve(id: string, sandbox: string | undefined, names: ContainerNames): Promise<void> {
+  #serve(id: string, sandbox: string, names: ContainerNames): Promise<void> {
     return this.#serving.take(id, async () => {
       const { sandboxes } = this.#dependencies
       const table = names.tableOf('names')
       const isNeeded = this.#inherited.delete(id) || table.size > 0
       // A restarted container has a new namespace and needs a new server.
-      if (sandboxes && sandbox && isNeeded && sandbox !== this.#servers.get(id)?.sandbox) {
+      if (sandboxes && isNeeded && sandbox !== this.#servers.get(id)?.sandbox) {
         this.#close(id)
         if (!this.#scope.signal.aborted) this.#servers.set(id, new NameServer(sandboxes, sandbox))
       }

@@ -55,6 +55,12 @@ export class NameView {
     return this.#remoteOn(network.id).length > 0 || this.#vipsOn(network.id).length > 0
   }
 
+  isOnlyMember(network: Network, endpoint: string): boolean {
+    return this.#vipsOn(network.id).some(
+      ({ members }) => members.size === 1 && members.has(endpoint),
+    )
+  }
+
   /** Returns whether a VIP or a remote container has one of the names of an attachment. */
   sharesName({ id, names }: Attachment): boolean {
     const own = new Set(names.map((name) => name.toLowerCase()))

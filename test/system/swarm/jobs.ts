@@ -13,6 +13,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/swarm/swarm-cluster'], shards: ['install'], needs: ['plugin'] },
   { files: ['system/swarm/swarm-fault'], shards: ['faults'], needs: ['plugin'] },
   { files: ['system/swarm/swarm-maintenance'], shards: ['faults'], needs: ['plugin'] },
+  { files: ['system/swarm/swarm-vip-names'], shards: ['faults'], needs: ['plugin'] },
   ...(['trixie', 'sid'] as const).map(
     (suite): Job => ({
       files: ['system/swarm/swarm'],
