@@ -152,18 +152,7 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
     engine,
     timers,
   })
-  new ServiceWatch(scope, { store, docker, engine })
-  new LocalTasks(scope, { store, host, docker })
-  new Membership(scope, { state, docker, containers, readSandbox })
-  new Readiness(scope, { state, docker, records: containers.records })
-  followHostPeers(scope, state, links)
-  followSharedLists(scope, state)
-  followStoredLists(scope, state, names)
-  followSubnets(scope, state, passMs)
-  followPorts(scope, state)
-  followDeferredIpv6(scope, state, docker)
-  followReleases(scope, state)
-  followExposedPorts(scope, state)
+  startFollowers(scope, dependencies, { state, docker, containers, engine })
   const { identifier, examiner, records } = containers
   const context = {
     ...state,
@@ -179,6 +168,28 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   }
   const cni = (body: unknown) => handleCni({ context, openContainer, names, dns }, body)
   return { context, docker, containers, names, reconciler, engineDns, proxiedClients, cni }
+}
+
+/** Starts the loops that no call of Docker uses. */
+function startFollowers(
+  scope: Scope,
+  { links, access, timers }: DriverDependencies,
+  parts: Pick<Driver, 'docker' | 'containers'> & { state: DriverState; engine: KnownEngine },
+): void {
+  const { state, docker, containers, engine } = parts
+  const { store, host } = state
+  new ServiceWatch(scope, { store, docker, engine })
+  new LocalTasks(scope, { store, host, docker })
+  new Membership(scope, { state, docker, containers, readSandbox: access.readSandbox })
+  new Readiness(scope, { state, docker, records: containers.records })
+  followHostPeers(scope, state, links)
+  followSharedLists(scope, state)
+  followStoredLists(scope, state, docker.names)
+  followSubnets(scope, state, timers?.reconcile)
+  followPorts(scope, state)
+  followDeferredIpv6(scope, state, docker)
+  followReleases(scope, state)
+  followExposedPorts(scope, state)
 }
 
 /** How long the first start of a host waits for a store that is busy, for example with the starts of other hosts. */

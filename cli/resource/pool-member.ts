@@ -1,5 +1,6 @@
 /** The CLI collection for the members of a pool, which can follow a container or a service. */
 import type { ContainerSummary } from '../../api/inspect-view.ts'
+import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import type { Client } from '../client.ts'
 import { CliError, syntaxError } from '../error.ts'
 import { type Collection, stored, type Values } from './collection.ts'
@@ -61,7 +62,10 @@ export const poolMember: Collection = {
 }
 
 /** One address of a running container. */
-interface Place extends Pick<ContainerSummary, 'name' | 'host' | 'service' | 'project'> {
+interface Place {
+  readonly name: string | undefined
+  readonly host: string
+  readonly project?: string | undefined
   readonly endpoint: string
   readonly address: string
   /** True if the network is attached to the router of the load balancer. */
@@ -71,22 +75,32 @@ interface Place extends Pick<ContainerSummary, 'name' | 'host' | 'service' | 'pr
 async function placesOf(client: Client, pool = ''): Promise<readonly Place[]> {
   const balancer = (await client.find('balancerPool', pool))?.loadBalancer
   const router = (await client.find('loadBalancer', String(balancer)))?.router
-  const [containers, networks] = await Promise.all([
-    client.call('GET', '/containers?all=true') as Promise<readonly ContainerSummary[]>,
+  const [endpoints, networks, names] = await Promise.all([
+    client.objects('endpoint'),
     client.list('network', { router: String(router) }),
+    client.names(),
   ])
-  const local = new Set(networks.map(({ bridge }) => bridge))
-  return containers
-    .filter(({ isInterface }) => !isInterface)
-    .flatMap(({ endpoints, ...container }) =>
-      endpoints.flatMap(({ id: endpoint, bridge, addresses }) =>
-        addresses.map((address) => ({
-          ...container,
-          endpoint,
-          address,
-          isLocal: local.has(bridge),
-        })),
-      ),
+  return endpoints.flatMap((one) => {
+    const { id: endpoint, host } = one
+    const isLocal = networks.some(({ id }) => id === one.network)
+    const place = { name: names[endpoint], host, endpoint, isLocal }
+    return addressesOfEndpoint(one).map((address) => ({ ...place, address }))
+  })
+}
+
+/** Returns the places of a service's replicas, each with its project. */
+async function replicasOf(
+  client: Client,
+  places: readonly Place[],
+  name: string,
+): Promise<readonly Place[]> {
+  const all = (await client.call('GET', '/containers?all=true')) as readonly ContainerSummary[]
+  return all
+    .filter(({ service, project }) => [service, `${project}/${service}`].includes(name))
+    .flatMap(({ endpoints, project }) =>
+      places
+        .filter(({ endpoint }) => endpoints.some(({ id }) => id === endpoint))
+        .map((place) => ({ ...place, project })),
     )
 }
 
@@ -123,22 +137,13 @@ async function findFollowed(
   if (existing !== undefined) return existing
   const places = await placesOf(client, pool)
   const exact = places.filter((place) => place.name === name)
-  const ofService = places.filter(
-    (place) => place.service === container && (project ?? place.project) === place.project,
-  )
-  const named = exact.length > 0 ? exact : ofService
+  const named = exact.length > 0 ? exact : await replicasOf(client, places, name)
   if (named.length === 0 && address !== undefined)
     return { container, project, address, unready: 'stopped' }
-  const place = choosePlace(named, name, address, exact.length === 0)
-  return { ...place, container, project: exact.length > 0 ? undefined : place.project }
+  return { ...choosePlace(named, name, address), container }
 }
 
-function choosePlace(
-  named: readonly Place[],
-  name: string,
-  address: string | undefined,
-  isService: boolean,
-): Place {
+function choosePlace(named: readonly Place[], name: string, address: string | undefined): Place {
   const prefer = (all: readonly Place[], isBetter: (place: Place) => boolean) =>
     all.some(isBetter) ? all.filter(isBetter) : all
   // A dual-stack container is added with its IPv4 address, unless the command names the other.
@@ -161,7 +166,7 @@ function choosePlace(
       `container or service ${name} not found; it must be running and have an address on a MidoNet network`,
     )
   const projects = [...new Set(places.map(({ project }) => `${project}/${name}`))]
-  if (isService && projects.length > 1)
+  if (projects.length > 1)
     throw new CliError('REFUSED', `several projects have ${name}; write ${projects.join(' or ')}`)
   const own = places.filter((place) => place.name === first.name && place.host === first.host)
   if (own.length === 1) return first

@@ -11,9 +11,11 @@ import type { Scope } from '../../runtime/scope.ts'
 import { onEvent, onStore } from '../../runtime/trigger.ts'
 import { TopologyError } from '../../topology/error.ts'
 import { isOfSwarm } from '../../topology/generated.ts'
+import { groupBy } from '../../topology/group-by.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { referrers } from '../../topology/referrers.ts'
-import type { Change, Draft } from '../../topology/store/store.ts'
+import type { Change, Draft, Reader } from '../../topology/store/store.ts'
+import { valueAt } from '../../values/lookup.ts'
 import type { Containers } from '../container/containers.ts'
 import { reasonOf } from '../container/filters.ts'
 import { type Container, provenServiceOf, readListed } from '../container/record.ts'
@@ -73,7 +75,7 @@ export class Membership {
       triggers: [
         onEvent(docker.updates, (update) => update === 'containers'),
         onEvent(containers.records.serviceChanges),
-        onStore(state.store, isRelevant),
+        onStore(state.store, (change) => isRelevant(state.store, change)),
       ],
       pass: () => this.#pass(),
     })
@@ -92,10 +94,11 @@ export class Membership {
       outcomes.push(await this.#followLabel(container))
     this.#findings.set(outcomes.filter((outcome) => outcome !== 'unknown'))
     const candidates = running.flatMap((container) => this.#candidateOf(container) ?? [])
+    const attached = followers.length === 0 ? [] : this.#findAttached()
     const expired = this.#findExpired()
     await this.#write((draft) => {
       repair(draft, expired)
-      for (const { id } of followers) followContainers(draft, id, candidates)
+      for (const { id } of followers) followContainers(draft, id, [...candidates, ...attached])
     })
     if (outcomes.includes('unknown') || candidates.length < running.length) return limits.retryMs
     const [firstMs = idle] = this.#emptySince.values()
@@ -125,6 +128,17 @@ export class Membership {
     const isReplica = record.hook === undefined && record.compose?.isOneOff !== true
     const service = isReplica ? provenServiceOf(record) : undefined
     return { name: record.name, service, endpoints }
+  }
+
+  /** Returns the containers of CNI runtimes. */
+  #findAttached(): readonly Candidate[] {
+    const { state, docker } = this.#dependencies
+    const own = referrers(state.store, 'endpoint', 'host', state.host).filter(({ cni }) => cni)
+    return [...groupBy(own, ({ cni }) => cni?.container ?? '')].map(([id, endpoints]) => ({
+      name: valueAt(docker.names, endpoints[0]?.id) ?? id,
+      service: undefined,
+      endpoints,
+    }))
   }
 
   async #followLabel(running: Running): Promise<Problem | 'unknown' | undefined> {
@@ -188,12 +202,13 @@ export class Membership {
   }
 }
 
-function isRelevant({ kind, id }: Change): boolean {
+function isRelevant(reader: Reader, { kind, id }: Change): boolean {
+  if (kind === 'endpoint' || kind === 'dockerName') return !!reader.get('endpoint', id)?.cni
   if (kind === 'hostFormat' || kind === 'hostAlive' || kind === 'loadBalancer') return true
   return ['balancerPool', 'poolMember', 'vip'].includes(kind) && !isOfSwarm(id)
 }
 
-function isEmpty(reader: Parameters<typeof referrers>[0], pool: string): boolean {
+function isEmpty(reader: Reader, pool: string): boolean {
   return referrers(reader, 'poolMember', 'balancerPool', pool).length === 0
 }
 

@@ -117,6 +117,8 @@ export class Readiness {
     const { id, interface: link } = endpoint
     // After a reboot, the links are gone long before Docker lists anything.
     if (link === undefined || state.links.find(link) === undefined) return 'stopped'
+    // A CNI runtime reports nothing but the end of a container.
+    if (endpoint.cni !== undefined) return undefined
     if (before !== 'starting' && this.#drains.has(id)) return 'stopping'
     if (isHeld(state.store, id)) return 'starting'
     if (docker.containers === undefined) return before

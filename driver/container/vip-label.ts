@@ -56,7 +56,8 @@ function readPorts(text: string): readonly Publication[] {
   const ports = new Map<string, Publication>()
   for (const word of text.toLowerCase().match(/[^\s,]+/g) ?? []) {
     const [, from, to, suffix] = /^(\d{1,5}):(\d{1,5})(?:\/(tcp|udp))?$/.exec(word) ?? []
-    const [hostPort, port] = [Number(from), Number(to)]
+    const hostPort = Number(from)
+    const port = Number(to)
     // YAML 1.1 reads 22:22 as the number 1342, so a single number is never guessed at.
     if (![hostPort, port].every((number) => number >= 1 && number <= 65_535))
       reject(

@@ -23,7 +23,7 @@ const actions = [
 /** The actions that change whether a container serves. Docker sends `health_status: STATUS` only for a change. */
 const conditionActions = ['kill', 'pause', 'unpause', 'health_status'] as const
 
-/** Returns whether an event tells only of a container's condition. */
+/** Returns whether an event reports only a container's condition. */
 export function isOfCondition({ action }: DockerEvent): boolean {
   return conditionActions.some((known) => action?.startsWith(known))
 }

@@ -222,16 +222,10 @@ test('pool members are given by container, and a VIP is published on host ports'
   const { run, reported, named, store } = await worldWithContainers(t)
   await run('load-balancer create name front router shop; load-balancer front create pool name p')
   const pool = 'load-balancer front pool p'
-  t.regex(
-    await reported(`${pool} add member container db protocol-port 80`),
-    /current address of container db/,
-  )
+  t.is(await reported(`${pool} add member container db protocol-port 80`), '')
+  t.like(store.list('poolMember')[0], { container: 'db', endpoint: dockerId(0x20000) })
   t.regex(await run(`${pool} list member`), / address 10.3.0.3 protocol-port 80 /)
   t.regex(await named(`${pool} list member`), / address 10.3.0.3 container db protocol-port 80 /)
-  t.regex(
-    await run(`${pool} add member container bd protocol-port 80`),
-    /^error 1: container bd not found/,
-  )
   t.regex(await run(`${pool} add member address web protocol-port 80`), /use container web$/)
   t.regex(
     await reported(`${pool} delete member container db`),

@@ -108,3 +108,23 @@ test("a user's load balancer that waits for the network takes the label's pools 
   t.is(vipOf(world)?.loadBalancer, 'own')
   t.deepEqual(conditionsOf(world), ['ready'])
 })
+
+test('a member follows a container of a CNI runtime, which Docker does not list', async (t) => {
+  const world = await ContainerWorld.start(t)
+  await world.run('pod')
+  const original = world.endpointOf('pod')
+  if (original === undefined) return t.fail()
+  const cni = { container: 'pod', interface: 'eth0', netns: '/run/netns/pod', addresses: [] }
+  world.fake.containers = []
+  world.fake.emit({ type: 'any' })
+  await world.store.transact((draft) => {
+    draft.put('endpoint', { ...original, cni })
+    draft.put('dockerName', { id: original.id, host: hostId, names: ['pod'] })
+    draft.put('loadBalancer', { id: 'lb', router: original.network, adminUp: true })
+    draft.put('balancerPool', { id: 'p', loadBalancer: 'lb', adminUp: true })
+    const member = { pool: 'p', address: '10.1.0.200', port: 80, weight: 1, adminUp: true }
+    draft.put('poolMember', { id: 'm', ...member, container: 'pod', unready: 'stopped' })
+  })
+  await world.clock.advance(2_000)
+  t.like(world.store.get('poolMember', 'm'), { endpoint: original.id, unready: undefined })
+})
