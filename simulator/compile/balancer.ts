@@ -332,7 +332,8 @@ function servicesOf({ vips, former }: VirtualBalancer): ReadonlyMap<number, stri
 
 /** Pushes the tags for the addresses at which a member has come or gone. */
 function pushMoved(before: VirtualBalancer, after: VirtualBalancer, tags: Tag[]): void {
-  const [was, now] = [servicesOf(before), servicesOf(after)]
+  const was = servicesOf(before)
+  const now = servicesOf(after)
   const addresses = [...was.keys(), ...now.keys()]
   const moved = new Set(addresses.filter((at) => was.get(at) !== now.get(at)))
   const whole = after.ipv6 === undefined ? 32 : 128
