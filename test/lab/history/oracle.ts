@@ -78,7 +78,7 @@ function hasDomain({ kind, peer }: Entry, domain: string | undefined): boolean {
   return peer.startsWith('*.') ? domain.endsWith(peer.slice(1)) : domain === peer
 }
 
-function hasPeer(entry: Entry, { address, names, domain, unaskedDomain }: Peer): boolean {
+function hasPeer(entry: Entry, { address, names, domain }: Peer): boolean {
   switch (entry.kind) {
     case 'any':
       return true
@@ -90,7 +90,7 @@ function hasPeer(entry: Entry, { address, names, domain, unaskedDomain }: Peer):
     case 'subnet':
       return entry.hasAddress(address)
     case 'domain':
-      return hasDomain(entry, domain) || entry.peer === unaskedDomain
+      return hasDomain(entry, domain)
     case 'container':
       return names?.includes(entry.peer) ?? false
   }
@@ -231,9 +231,11 @@ export function passes(
   peer: Peer,
   port: Port,
 ): boolean {
-  return entriesOf(application, side, direction, peer.names === undefined).some(
-    (entry) => entry.hasPort(port) && hasPeer(entry, peer),
-  )
+  const entries = entriesOf(application, side, direction, peer.names === undefined)
+  // The proxy's own lookup of an exact name counts for each entry that has the name, also for a wildcard.
+  const isPrefetched = entries.some((entry) => entry.peer === peer.unaskedDomain)
+  const asked = isPrefetched ? { ...peer, domain: peer.unaskedDomain } : peer
+  return entries.some((entry) => entry.hasPort(port) && hasPeer(entry, asked))
 }
 
 /** Returns whether a service may look up an external name, if this side has its default route. */
