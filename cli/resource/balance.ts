@@ -1,5 +1,6 @@
 /** The CLI collections for load balancers, pools, members, VIPs and health monitors. */
-import type { Item } from '../client.ts'
+import { isOfService } from '../../topology/generated.ts'
+import type { Change, Client, Item } from '../client.ts'
 import { syntaxError } from '../error.ts'
 import { type Collection, readOnly, stored, type Values } from './collection.ts'
 import {
@@ -11,6 +12,7 @@ import {
   readNumber,
   reference,
   state,
+  textOf,
 } from './field.ts'
 import { poolMember } from './pool-member.ts'
 
@@ -22,7 +24,20 @@ const loadBalancer = stored({
   kind: 'loadBalancer',
   defaults: () => ({ adminUp: true }),
   fields: [name, reference('router', 'router', 'router'), state],
+  relatedChanges: (client, item, { id = item?.id, router }) =>
+    takeOver(client, String(id), textOf(router)),
 })
+
+/** A router has one load balancer, so a user's takes the pools of one that was generated for services. */
+async function takeOver(client: Client, heir: string, router = ''): Promise<readonly Change[]> {
+  const [{ id } = { id: heir }] = router ? await client.list('loadBalancer', { router }) : []
+  if (id === heir || !isOfService(id)) return []
+  const changes: Change[] = [{ op: 'delete', kind: 'loadBalancer', id }]
+  for (const kind of ['balancerPool', 'vip'])
+    for (const part of await client.list(kind, { loadBalancer: id }))
+      changes.push({ op: 'patch', kind, id: part.id, value: { loadBalancer: heir } })
+  return changes
+}
 
 const pool = stored({
   name: 'pool',

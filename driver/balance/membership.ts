@@ -18,7 +18,7 @@ import type { Change, Draft, Reader } from '../../topology/store/store.ts'
 import { valueAt } from '../../values/lookup.ts'
 import type { Containers } from '../container/containers.ts'
 import { reasonOf } from '../container/filters.ts'
-import { type Container, provenServiceOf, readListed } from '../container/record.ts'
+import { type Container, provenServiceOf } from '../container/record.ts'
 import { hasVipLabel, readVipLabel } from '../container/vip-label.ts'
 import type { DriverState } from '../context.ts'
 import type { DockerContainer } from '../engine/docker.ts'
@@ -86,7 +86,7 @@ export class Membership {
     const { state, docker, containers } = this.#dependencies
     const followers = state.store.list('poolMember').filter(({ container }) => container)
     const listed = (containers.records.isLoaded ? (docker.containers ?? []) : []).filter(
-      (container) => followers.length > 0 || hasVipLabel(readListed(container)),
+      ({ labels }) => followers.length > 0 || Object.values(vipLabels).some((key) => key in labels),
     )
     const running = await this.#describe(listed)
     const outcomes: (Problem | 'unknown' | undefined)[] = []

@@ -1,5 +1,5 @@
 /** The labels of a Compose hook. Compose 5.3 to 5.5 gives it the volumes and networks of its service, but no labels. */
-import { policyOptionNames, readBoolean } from '../../names/option-names.ts'
+import { policyOptionNames, readBoolean, vipLabels } from '../../names/option-names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DockerDirectory } from './directory.ts'
 import type { Examined, Labelled } from './examined.ts'
@@ -55,10 +55,13 @@ function findOriginal({ records, directory }: HookSources, hook: Container): Con
   return original
 }
 
-/** Returns whether a container that Compose has created for the service has a label that the hook lacks. */
+/** Returns whether a container that Compose has created for the service has a label that the hook needs. */
 async function lacksLabels({ records, prove }: HookSources, hook: Container): Promise<boolean> {
   const hasMore = (other: Container) =>
-    isOfService(other, hook) && Object.keys(other.labels).some((label) => !(label in hook.labels))
+    isOfService(other, hook) &&
+    Object.keys(other.labels).some(
+      (label) => !(label in hook.labels) && !label.startsWith(vipLabels.name),
+    )
   for (const other of records.existing.filter(hasMore))
     if ((await prove(other)) !== false) return true
   return false

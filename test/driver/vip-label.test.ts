@@ -2,6 +2,7 @@
 import test from 'ava'
 import { limits } from '../../driver/balance/membership.ts'
 import { attachBalancers } from '../../driver/model/network/balancer.ts'
+import { deleteNetwork } from '../../driver/model/network/network.ts'
 import { hostId } from './agent.ts'
 import { ContainerWorld } from './container-world.ts'
 
@@ -127,4 +128,15 @@ test('a member follows a container of a CNI runtime, which Docker does not list'
   })
   await world.clock.advance(2_000)
   t.like(world.store.get('poolMember', 'm'), { endpoint: original.id, unready: undefined })
+})
+
+test("a user's pool in a generated load balancer outlives the network", async (t) => {
+  const world = await ContainerWorld.start(t)
+  await world.run('web', { labels })
+  const { loadBalancer = '' } = vipOf(world) ?? {}
+  const { network = '' } = world.endpointOf('web') ?? {}
+  const own = { id: 'own', loadBalancer, adminUp: true }
+  await world.store.transact((draft) => draft.put('balancerPool', own))
+  await world.store.transact((draft) => deleteNetwork(draft, network))
+  t.deepEqual(world.store.list('balancerPool'), [own])
 })

@@ -2,7 +2,14 @@
 import { isDeepStrictEqual } from 'node:util'
 import { deleteCascading, partsOf } from '../../../topology/cascade.ts'
 import { isOfService, isOfSwarm, labelPrefix, swarmPrefix } from '../../../topology/generated.ts'
-import type { BalancerPool, Kind, Network, ObjectOf, PoolMember } from '../../../topology/model.ts'
+import type {
+  BalancerPool,
+  Kind,
+  LoadBalancer,
+  Network,
+  ObjectOf,
+  PoolMember,
+} from '../../../topology/model.ts'
 import { namedVipOf, vipId } from '../../../topology/named-vip.ts'
 import { referrers } from '../../../topology/referrers.ts'
 import { hostNameSchema } from '../../../topology/schema/field.ts'
@@ -84,13 +91,24 @@ function balancerOf(draft: Draft, { id: pool, router }: ServicePool): string {
   return id
 }
 
-/** Deletes the load balancer that was generated for a router, and moves its pools to `heir` if there is one. */
-export function removeServices(draft: Draft, router: string, heir?: string): void {
-  for (const { id } of referrers(draft, 'loadBalancer', 'router', router)) {
-    if (!isOfService(id)) continue
-    if (heir !== undefined) moveParts(draft, id, heir)
-    deleteCascading(draft, 'loadBalancer', id)
+/** Deletes the pools of a router's generated load balancer. It goes too, unless a user has added a pool to it. */
+export function removeServices(draft: Draft, router: string): void {
+  for (const { id } of generatedBalancers(draft, router))
+    for (const pool of referrers(draft, 'balancerPool', 'loadBalancer', id))
+      if (isOfService(pool.id)) deleteServicePool(draft, pool.id)
+}
+
+/** Replaces a router's generated load balancer with a user's, which takes its pools. */
+export function replaceBalancer(draft: Draft, heir: LoadBalancer): void {
+  for (const { id } of generatedBalancers(draft, heir.router)) {
+    moveParts(draft, id, heir.id)
+    draft.delete('loadBalancer', id)
   }
+  draft.put('loadBalancer', heir)
+}
+
+function generatedBalancers(reader: Reader, router: string | undefined): readonly LoadBalancer[] {
+  return referrers(reader, 'loadBalancer', 'router', router).filter(({ id }) => isOfService(id))
 }
 
 function moveParts(draft: Draft, from: string, loadBalancer: string): void {

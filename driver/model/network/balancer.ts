@@ -8,7 +8,7 @@ import { isOfService } from '../../../topology/generated.ts'
 import type { LoadBalancer, Network } from '../../../topology/model.ts'
 import { referrers } from '../../../topology/referrers.ts'
 import type { Draft, Reader, Store } from '../../../topology/store/store.ts'
-import { removeServices } from '../balance/service-pool.ts'
+import { replaceBalancer } from '../balance/service-pool.ts'
 
 /** Makes the load balancer of a router that is about to be deleted wait for the network's successor. */
 export function awaitNetwork(draft: Draft, router: string, network: Network): void {
@@ -22,14 +22,17 @@ export function awaitNetwork(draft: Draft, router: string, network: Network): vo
 
 /** Returns the networks of a host whose private router has a load balancer. Their names must be stored. */
 export function balancedNetworks(reader: Reader, host: string): readonly Network[] {
-  const routers = balancedRouters(reader)
+  const routers = new Set(reader.list('loadBalancer').map(({ router }) => router))
   return privateNetworks(reader, host).filter(({ router }) => routers.has(router))
 }
 
 /** Returns the networks of a host that a waiting load balancer could move to. */
 export function candidateNetworks(reader: Reader, host: string): readonly Network[] {
   if (waitingBalancers(reader, host).length === 0) return []
-  const routers = balancedRouters(reader)
+  // A container with the VIP label may have joined the new network first.
+  const routers = new Set(
+    reader.list('loadBalancer').flatMap(({ id, router }) => (isOfService(id) ? [] : router)),
+  )
   return privateNetworks(reader, host).filter(({ router }) => !routers.has(router))
 }
 
@@ -47,18 +50,9 @@ export async function attachBalancers(
   }
   if (findMove(store) === undefined) return
   await store.transact((draft) => {
-    for (let moved = findMove(draft); moved !== undefined; moved = findMove(draft)) {
-      // A container with the VIP label may have joined the new network first.
-      removeServices(draft, moved.router ?? '', moved.id)
-      draft.put('loadBalancer', moved)
-    }
+    for (let moved = findMove(draft); moved !== undefined; moved = findMove(draft))
+      replaceBalancer(draft, moved)
   })
-}
-
-function balancedRouters(reader: Reader): ReadonlySet<string | undefined> {
-  return new Set(
-    reader.list('loadBalancer').flatMap(({ id, router }) => (isOfService(id) ? [] : router)),
-  )
 }
 
 function waitingBalancers(reader: Reader, host: string): readonly LoadBalancer[] {

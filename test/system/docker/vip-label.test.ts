@@ -224,6 +224,7 @@ test('a manual member follows its container, or the replicas of its service', as
   const client = await clientOn(t, 'client', net)
   await serve('solo', net)
   await serve('w1', net, ...shop)
+  await serve('labelled', net, vip('api'))
   await cli(
     'load-balancer create name lb router r',
     'load-balancer lb create pool name p',
@@ -245,6 +246,8 @@ test('a manual member follows its container, or the replicas of its service', as
   await engine.mustDocker('start', 'solo', 'w1')
   await eventually(t, answers, 'solo w1 w2')
 
+  t.is(await client.answers(await addressOf(t, client, 'api')), 'labelled')
+  await engine.mustDocker('rm', '-f', 'labelled')
   const members = await engine.objects('poolMember')
   const { id } = members.find(({ container }) => container === 'web') ?? {}
   await cli(`load-balancer lb pool p member ${id} set state down`)
