@@ -2,7 +2,7 @@
  * The filters of a Podman container, which follow from its labels and from all its networks like those of a Docker
  * container. Nothing opens a closed attachment later, so each reason to close one refuses the start.
  */
-import { unfilteredLabel } from '../../names/option-names.ts'
+import { unfilteredLabel, vipLabels } from '../../names/option-names.ts'
 import { formatProblem } from '../../problems/index.ts'
 import type { Network } from '../../topology/model.ts'
 import { groupsRestrictEgress } from '../../topology/policy/groups.ts'
@@ -61,6 +61,12 @@ function ownerOf(
 ): KnownOwner {
   const originOf = (key: string) =>
     imageLabels === undefined || labels[key] === imageLabels[key] ? 'image' : 'user'
+  const vip = Object.values(vipLabels).find((key) => key in labels && originOf(key) === 'user')
+  if (vip !== undefined)
+    throw new CniError(
+      'invalidConfig',
+      `the label ${vip} needs Docker; remove it, and add the container to a pool with "member container ${name}"`,
+    )
   // Podman does not record with which of its networks a container was created.
   const interfaces = networks.map(
     ({ name: network, isMidonet, options, defaults }): Interface => ({

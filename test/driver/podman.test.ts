@@ -53,3 +53,9 @@ test('the labels of a Podman container only restrict if its image is unknown', (
   const opening = { [egress]: 'none', 'org.midonet.unfiltered': 'lan' }
   t.throws(() => unknown(opening, on('shop'), on('lan')), { message: /cannot apply on lan/ })
 })
+
+test("a Podman container's VIP label is refused, unless it is the image's", (t) => {
+  const labels = { 'org.midonet.vip': 'api' }
+  t.throws(() => decide({ labels }), { message: /needs Docker; .*member container c/ })
+  t.notThrows(() => decide({ labels, imageLabels: labels }))
+})
