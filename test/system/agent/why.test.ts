@@ -123,7 +123,9 @@ test.serial('trace explains networks on different routers, and flows agrees', as
   await engine.exec('lonely', 'nc', '-w', '1', await engine.address('db', 'back'), '3306')
   t.regex(
     await midonet('flows', '--from', 'lonely'),
-    new RegExp(`\\n.* lonely +db +tcp 3306 +\\d+ +denied: ${cause}=NAME$`),
+    new RegExp(
+      `\\n.* lonely +db +tcp 3306 +\\d+ +denied: ${cause}=NAME(\\nThe agent was stopped.*)?$`,
+    ),
   )
   t.deepEqual(
     await Promise.all([
@@ -310,7 +312,7 @@ test.serial('flows does not judge a connection by the routes of a stopping serve
   }
   t.regex(
     await midonet('flows', '--to', 'stopping'),
-    /^LAST.*\n\S+ +caller +stopping +tcp 7 +1 +allowed$/,
+    /^LAST.*\n\S+ +caller +stopping +tcp 7 +1 +allowed(\nThe agent was stopped.*)?$/,
   )
   await expectOutput(t, 'trace caller stopping:7', /^caller can send .* replies are dropped/)
 })
