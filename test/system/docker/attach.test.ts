@@ -100,34 +100,40 @@ test.serial('a host that attaches inherits the subnets and options', async (t) =
 test.serial(
   'all hosts allocate from one range, and skip the addresses of a load balancer',
   async (t) => {
-    const ranged = (line: string) => `create ranged --subnet 10.6.0.0/24 --ip-range ${line}`
-    fails(t, await midonet(one, 'create ranged --ip-range 10.6.0.128/25'), /needs a subnet; add/)
-    fails(t, await midonet(one, ranged('10.6.0.128')), /is not a valid range; use/)
-    fails(t, await midonet(one, ranged('10.6.0.130/25')), /has host bits; use 10.6.0.128\/25/)
-    fails(t, await midonet(one, ranged('10.5.0.0/25')), /is not within 10.6.0.0\/24; choose/)
-    fails(t, await midonet(one, ranged('10.6.0.0/25 --ip-range 10.6.0.128/25')), /second range/)
-    passes(t, await midonet(one, `${ranged('10.6.0.128/25')} -o org.midonet.router=ranged`))
-    passes(t, await midonet(one, ranged('10.6.0.128/25')))
+    const ranged = (line: string) => `create ranged --subnet 10.16.0.0/24 --ip-range ${line}`
+    fails(t, await midonet(one, 'create ranged --ip-range 10.16.0.128/25'), /needs a subnet; add/)
+    fails(t, await midonet(one, ranged('10.16.0.128')), /is not a valid range; use/)
+    fails(t, await midonet(one, ranged('10.16.0.130/25')), /has host bits; use 10.16.0.128\/25/)
+    fails(t, await midonet(one, ranged('10.5.0.0/25')), /is not within 10.16.0.0\/24; choose/)
+    fails(t, await midonet(one, ranged('10.16.0.0/25 --ip-range 10.16.0.128/25')), /second range/)
+    passes(t, await midonet(one, `${ranged('10.16.0.128/25')} -o org.midonet.router=ranged`))
+    passes(t, await midonet(one, ranged('10.16.0.128/25')))
     for (const engine of engines)
-      fails(t, await midonet(engine, ranged('10.6.0.0/25')), /allocates from 10.6.0.128\/25; omit/)
+      fails(
+        t,
+        await midonet(engine, ranged('10.16.0.0/25')),
+        /allocates from 10.16.0.128\/25; omit/,
+      )
     passes(t, await midonet(two, 'attach ranged'))
-    passes(t, await midonet(two, 'create ranged --ip-range 10.6.0.128/25'))
+    passes(t, await midonet(two, 'create ranged --ip-range 10.16.0.128/25'))
     const router = (await one.objects('router')).find(({ name }) => name === 'ranged')?.id
     const common = { pool: 'web', port: 80, adminUp: true }
     const vip = { loadBalancer: 'lb', protocol: 'tcp', persistence: 'none', name: 'http' }
     await one.put(
       ['loadBalancer', { id: 'lb', router, adminUp: true }],
       ['balancerPool', { id: 'web', loadBalancer: 'lb', adminUp: true }],
-      ['vip', { ...common, ...vip, id: 'v', address: '10.6.0.128' }],
-      ['poolMember', { ...common, id: 'm', weight: 1, address: '10.6.0.129' }],
+      ['vip', { ...common, ...vip, id: 'v', address: '10.16.0.128' }],
+      ['poolMember', { ...common, id: 'm', weight: 1, address: '10.16.0.129' }],
     )
-    t.is(await cluster.container(1, 'ranged', 'ranged'), '10.6.0.130')
-    t.is(await cluster.container(0, 'ranged', 'ranged'), '10.6.0.131')
-    t.regex((await two.exec('ranged', 'ip', 'route')).stdout, /^default via 10.6.0.1 /)
-    for (const address of ['10.6.0.129', '10.6.0.9'])
+    t.is(await cluster.container(1, 'ranged', 'ranged'), '10.16.0.130')
+    t.is(await cluster.container(0, 'ranged', 'ranged'), '10.16.0.131')
+    t.regex((await two.exec('ranged', 'ip', 'route')).stdout, /^default via 10.16.0.1 /)
+    for (const address of ['10.16.0.129', '10.16.0.9'])
       t.is(await cluster.container(1, `at${address}`, 'ranged', '--ip', address), address)
-    const refused = await two.docker(...words(`run --network ranged --ip 10.6.0.128 ${image} true`))
-    fails(t, refused, /address 10.6.0.128 belongs to VIP http; choose another address/)
+    const refused = await two.docker(
+      ...words(`run --network ranged --ip 10.16.0.128 ${image} true`),
+    )
+    fails(t, refused, /address 10.16.0.128 belongs to VIP http; choose another address/)
   },
 )
 
