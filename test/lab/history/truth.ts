@@ -121,8 +121,11 @@ export class Truth {
     return [...new Set(chosen.flat())]
   }
 
-  #wasDialed({ src, protocol, port }: Flow): boolean {
+  #wasDialed({ src, dst, protocol, port, cause }: Flow): boolean {
     if (protocol !== 'tcp' && protocol !== 'udp') return true
+    // A host drops the packets from another's new address until it knows that. A UDP reply then looks like a request.
+    const isFromUnknownHost = protocol === 'udp' && /^the tunnel source is not/.test(cause ?? '')
+    if (isFromUnknownHost && this.#clients.has(dst)) return true
     return port === dnsPort || (isDialedPort(port) && this.#clients.has(src))
   }
 
