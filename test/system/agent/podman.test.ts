@@ -206,7 +206,7 @@ test.serial(
     await eventually(t, () => passes('agent', 'nc -w 2 store 80 -e /bin/busybox true'), true)
     t.false(await passes('agent', 'nc -w 2 store 81 -e /bin/busybox true'))
     t.false(await passes('free', 'nc -w 2 store 80 -e /bin/busybox true'))
-    t.false(await passes('agent', 'ping -c 1 -W 1 192.0.2.80'))
+    t.false(await passes('agent', `ping -c 1 -W 1 ${outsideAddress}`))
     t.true(await passes('agent', 'ping -c 1 -W 5 example.test'))
     t.deepEqual(await lookUp('store', '-type=a example.test'), [])
     t.deepEqual(await lookUp('free', '-type=a example.test'), ['192.0.2.80'])
