@@ -191,6 +191,10 @@ export class Membership {
       .map(({ id }) => id)
     for (const id of this.#emptySince.keys()) if (!empty.includes(id)) this.#emptySince.delete(id)
     for (const id of empty) if (!this.#emptySince.has(id)) this.#emptySince.set(id, nowMs)
+    if (empty.length > limits.emptyPools)
+      this.#scope.warn(
+        `more than ${limits.emptyPools} VIPs have no member, so the oldest of them lose their names early`,
+      )
     return [...this.#emptySince].flatMap(([id, sinceMs], at) =>
       nowMs - sinceMs >= limits.emptyMs || at < empty.length - limits.emptyPools ? id : [],
     )
