@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-/** The `midonet` executable. Subcommands are loaded on demand, because `cli` and `run` must start quickly. */
+/** The `midonet` executable. Subcommands are loaded on demand, so that each starts quickly. */
 
 const [first, ...others] = process.argv.slice(2)
 const [word, rest] = first === 'help' && others[0] === 'cli' ? ['cli', ['--help']] : [first, others]
@@ -10,6 +10,4 @@ else
   process.exitCode =
     word === 'cli'
       ? await (await import('./cli/shell/main.js')).runCli(rest)
-      : word === 'run'
-        ? await (await import('./cli/midonet/run/command.js')).runAlone()
-        : await (await import('./cli/midonet/main.js')).runCommand(runAgent)
+      : await (await import('./cli/midonet/main.js')).runCommand(runAgent)

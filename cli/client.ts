@@ -1,7 +1,6 @@
 /** The client of the agent's API. It uses the local Unix socket, or TLS with a token. */
 
 import { Agent, type ClientRequest, type IncomingMessage, request } from 'node:http'
-import { createInterface } from 'node:readline'
 import { readSmallFile } from '../files/input.ts'
 import { decodeText } from '../text/decode.ts'
 import { describeNonAscii, unquote } from '../text/typing.ts'
@@ -134,6 +133,7 @@ export class Client {
 
   /** Posts a request whose response has one JSON value per line, and passes each on as it arrives. */
   async stream(path: string, body: unknown, receiver: (value: unknown) => void): Promise<void> {
+    const { createInterface } = await import('node:readline')
     await this.#request('POST', path, body, async (incoming) => {
       if (incoming.statusCode !== 200) return receive(incoming)
       const lines = createInterface({ input: incoming })

@@ -33,6 +33,12 @@ const unused = [
   /\/prom-client\/lib\/(defaultMetrics|cluster|pushgateway|summary)\.js$/,
 ]
 
+/** The small modules that most commands share. Each further file would delay a command by a millisecond. */
+const ofAllCommands = [
+  /\/(values\/\w+|text\/(?!json)[\w-]+|files\/input|core\/version)\.ts$/,
+  /\/cli\/(client|error|agent-socket|midonet\/(agent-command|error|terminal|resolve))\.ts$/,
+]
+
 /**
  * Turns the imports of Node.js's modules and of the native packages into `require`. An import would read all their
  * exports, and so load the parts that Node.js defers, such as its second HTTP client. The lines stay where they are.
@@ -98,6 +104,11 @@ async function bundle(name: string, entry: string): Promise<readonly string[]> {
     output: {
       dir: bundled,
       chunkFileNames: `${name}-[name].js`,
+      ...(name === 'cli' && {
+        codeSplitting: {
+          groups: [{ name: 'shared', test: (id) => ofAllCommands.some((path) => path.test(id)) }],
+        },
+      }),
       comments: false,
       sourcemap: true,
       sourcemapExcludeSources: true,

@@ -9,6 +9,7 @@ import {
   writeFileSync,
 } from 'node:fs'
 import { basename, join } from 'node:path'
+import { loadProgram } from '../cli/midonet/main.ts'
 import { run, runAsProgram } from './command.ts'
 import { documents, npmComponents, putNode, writeComponents } from './components.ts'
 import { compress, documentsOf, maintainer, packDeb, writeFiles } from './dpkg.ts'
@@ -21,6 +22,8 @@ import { fetchModules, fetchNode, glibcMin } from './source.ts'
 import { findTarget, type Target, targets } from './target.ts'
 import { copyFile, copyTree, filesBelow, normalize } from './tree.ts'
 import { unmanagedFiles } from './unmanaged.ts'
+
+const program = await loadProgram()
 
 const home = 'usr/lib/midonet'
 const settings = 'etc/midonet/midonet.json'
@@ -100,7 +103,7 @@ function madeFiles(): Readonly<Record<string, string | Buffer>> {
     // zsh loads the file at the first Tab, which must already complete.
     'usr/share/zsh/vendor-completions/_midonet': `${midonet('completion', 'zsh')}_midonet "$@"\n`,
     'usr/share/fish/vendor_completions.d/midonet.fish': midonet('completion', 'fish'),
-    'usr/share/man/man1/midonet.1.gz': compress(manualPage(about().version)),
+    'usr/share/man/man1/midonet.1.gz': compress(manualPage(program, about().version)),
     'DEBIAN/conffiles': `/${settings}\n`,
   }
 }

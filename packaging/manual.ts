@@ -1,6 +1,5 @@
 /** The manual page midonet(1). The commands and their options come from the command's own definition. */
 import { describeCommands, type Term } from '../cli/midonet/help.ts'
-import { program } from '../cli/midonet/main.ts'
 
 const description = [
   'MidoNet is a network driver for Docker. It limits what each container can reach, by container and DNS name, ' +
@@ -37,7 +36,10 @@ const sections: Readonly<Record<string, readonly Term[]>> = {
 }
 
 /** Returns the page in man(7) markup. */
-export function manualPage(version: string): string {
+export function manualPage(
+  program: Parameters<typeof describeCommands>[0],
+  version: string,
+): string {
   const { commands, shared } = describeCommands(program)
   const entries = commands.flatMap(({ group, usage, description, terms }, at) => [
     ...(group === commands[at - 1]?.group ? [] : [`.SS ${group}`]),

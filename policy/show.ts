@@ -10,6 +10,7 @@ import { findForeignProblems, findListProblems } from '../driver/reconcile/polic
 import { jobOfNetwork } from '../names/job.ts'
 import { displayName, type Names } from '../names/names.ts'
 import { formatProblem, type Problem } from '../problems/index.ts'
+import { compare } from '../text/order.ts'
 import { completeGroup } from '../topology/address-group.ts'
 import { addressOf } from '../topology/cidr.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
@@ -65,8 +66,6 @@ export interface ShownPolicy extends PolicyInForce {
 }
 
 type Matches = NonNullable<EntryInForce['matches']>
-
-const { compare } = new Intl.Collator('en', { numeric: true })
 
 /** Lists the policies of the cluster, or of a container, service or network. @throws ApiError code `NOT_FOUND` */
 export function listPolicies(

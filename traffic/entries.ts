@@ -7,6 +7,7 @@
  */
 
 import type { PolicyNote } from '../api/policy.ts'
+import { compare } from '../text/order.ts'
 import { addressOf, hostCidr, isWithin } from '../topology/cidr.ts'
 import { groupBy } from '../topology/group-by.ts'
 import { dnsPort } from '../topology/policy/dns-proxy.ts'
@@ -74,8 +75,6 @@ export const unlistedNote: PolicyNote = {
     'It used a DNS name that a list cannot have, such as one without a dot. That lookup will be denied.',
 }
 
-/** Orders names and entries, with numbers by their value. */
-export const { compare } = new Intl.Collator('en', { numeric: true })
 /** The order of the entries. If a list is too long, the last ones are left out. */
 const order: readonly Peer['kind'][] = [
   'any',

@@ -1,202 +1,53 @@
 /** The subcommands of `midonet`, except for `midonet cli`. They start the agent or query a running agent. */
 
-import assert from 'node:assert/strict'
-import { spawn } from 'node:child_process'
 import { Command } from 'commander'
-import { dpctlCommands } from '../../api/dpctl-command.ts'
 import { version } from '../../core/version.ts'
 import { escapeLines } from '../../text/escape.ts'
-import { errorMessage, hasCode } from '../../values/error.ts'
-import { fieldsOf } from '../../values/fields.ts'
-import type { Client } from '../client.ts'
-import { CliError } from '../error.ts'
-import {
-  type AgentOptions,
-  agentCommand,
-  printJson,
-  readLocalStatus,
-  type TextResponse,
-  withAgent,
-} from './agent-command.ts'
-import { addCaptureCommand } from './capture-command.ts'
-import { addClusterCommands } from './cluster-commands.ts'
-import { complete, completionScript, shells } from './completion.ts'
-import { addComposeCommands } from './compose/commands.ts'
-import { CommandError } from './error.ts'
-import { addEventsCommand } from './events-command.ts'
+import { errorMessage } from '../../values/error.ts'
 import { arrangeHelp } from './help.ts'
-import { addHostCommands } from './host-commands.ts'
-import { addInspectCommands } from './inspect-commands.ts'
-import { addNetworkCommands } from './network-commands.ts'
-import { addGroupCommands } from './object-commands.ts'
-import { addPolicyCommands } from './policy-commands.ts'
-import { addReportCommand } from './report-command.ts'
-import { addRunCommand } from './run/command.ts'
-import { addStatusCommands } from './status-commands.ts'
-import { addStoreCommands } from './store-commands.ts'
-import { addTrafficCommands } from './traffic-commands.ts'
+import type { LoadAgent } from './system-commands.ts'
 
-/** Starts the agent's program, which is large and reads `--clean` itself. */
-export type LoadAgent = () => Promise<unknown>
+type AddCommands = (program: Command, loadAgent: LoadAgent) => void
 
-let loadAgent: LoadAgent | undefined
-/** The settings module loads slowly, so only the commands that need it load it. */
-const agentSettings = process.argv.slice(2, 4).includes('agent')
-  ? await import('../../core/settings.js')
-  : undefined
+/** The modules, each with the commands that need no other. Loading all takes longer than most commands run. */
+const modules: readonly (readonly [commands: string, load: () => Promise<AddCommands>])[] = [
+  ['observe enforce allow', async () => (await import('./compose/commands.js')).addComposeCommands],
+  ['status doctor repair', async () => (await import('./status-commands.js')).addStatusCommands],
+  ['ps inspect', async () => (await import('./inspect-commands.js')).addInspectCommands],
+  ['flows trace', async () => (await import('./traffic-commands.js')).addTrafficCommands],
+  ['network', async () => (await import('./network-commands.js')).addNetworkCommands],
+  ['group', async () => (await import('./object-commands.js')).addGroupCommands],
+  ['policy', async () => (await import('./policy-commands.js')).addPolicyCommands],
+  ['policy', async () => (await import('./report-command.js')).addReportCommand],
+  ['run', async () => (await import('./run/command.js')).addRunCommand],
+  ['events', async () => (await import('./events-command.js')).addEventsCommand],
+  ['capture', async () => (await import('./capture-command.js')).addCaptureCommand],
+  ['host', async () => (await import('./host-commands.js')).addHostCommands],
+  ['cluster', async () => (await import('./cluster-commands.js')).addClusterCommands],
+  ['backup restore store', async () => (await import('./store-commands.js')).addStoreCommands],
+  ['', async () => (await import('./system-commands.js')).addSystemCommands],
+]
 
-/** All commands. */
-export const program = new Command('midonet')
-  .description('See and control what your containers can reach.')
-  .version(version, '-V, --version', 'Show the client version')
-  .helpOption('-h, --help', 'Show help')
-  .commandsGroup('Advanced:')
-  .helpCommand('help [command]', 'Show help for a command')
-program
-  .command('agent')
-  .description('Run the agent in the foreground')
-  .option('--clean', "Remove the agent's interfaces, programs and firewall rules, then exit")
-  .option('--datapath <kind>', 'Select the datapath: ebpf, ovs, auto or keep (MIDONET_DATAPATH)')
-  .addHelpText('after', () => {
-    const rows = (agentSettings?.describeSettings() ?? []).map(
-      ([name, meaning, value]) => `  ${name}\n      ${meaning} (${value})`,
-    )
-    const title = 'Settings (environment or /etc/midonet/midonet.json), with their defaults:'
-    return `\n${title}\n${rows.join('\n')}`
-  })
-  .action(async (options: { datapath?: string }) => {
-    if (options.datapath !== undefined) process.env.MIDONET_DATAPATH = options.datapath
-    assert(loadAgent, 'runCommand was called')
-    await loadAgent()
-  })
-
-addComposeCommands(program)
-addStatusCommands(program)
-addInspectCommands(program)
-addTrafficCommands(program)
-addNetworkCommands(program)
-addGroupCommands(program)
-addPolicyCommands(program)
-addReportCommand(program)
-addRunCommand(program)
-addEventsCommand(program)
-addCaptureCommand(program)
-
-agentCommand('console', program)
-  .description('Open the web console and print its URL')
-  .option('--port <port>', 'Listen on this local port (default: any free port)')
-  .option('--no-open', 'Do not start a browser')
-  .action(async (options: AgentOptions & { port?: string; open: boolean; json?: boolean }) => {
-    const open = (client: Client) => client.call('POST', '/console', { port: options.port })
-    const url = options.server ?? String(fieldsOf(await withAgent(options, open)).url)
-    if (options.json === true) return printJson({ url })
-    console.log(url)
-    const { port } = new URL(url)
-    if (options.open && (process.env.DISPLAY ?? process.env.WAYLAND_DISPLAY))
-      spawn('xdg-open', [url], { stdio: 'ignore', detached: true })
-        .on('error', () => console.error('midonet: cannot run xdg-open; open the URL in a browser'))
-        .unref()
-    else if (options.server === undefined)
-      console.error(
-        `To connect from another computer, forward the port:\n  ssh -L ${port}:127.0.0.1:${port} HOST`,
-      )
-  })
-
-agentCommand('dpctl', program)
-  .description('Inspect or change the flows and ports of the datapath')
-  .argument('<command>', dpctlCommands.join(', '))
-  .argument(
-    '[words...]',
-    'Arguments (add-flow FLOW ACTIONS, del-flow FLOW, add-meter METER, add-if NAME[,type=vxlan])',
-  )
-  .action(async (command: string, words: string[], options: AgentOptions & { json?: boolean }) => {
-    const response = await withAgent(options, (client) =>
-      client.call('POST', '/dpctl', { command, words }),
-    )
-    const { text } = response as TextResponse
-    if (options.json === true) printJson({ lines: text === '' ? [] : text.split('\n') })
-    else if (text !== '') console.log(text)
-  })
-
-program
-  .command('cli')
-  .description('Create, list and change routers, bridges, ports and rules')
-  .helpOption(false)
-
-agentCommand('ctl', program)
-  .description('Bind a host interface to a virtual port, or unbind it')
-  .option('--bind-port <port...>', 'Bind INTERFACE to PORT (arguments: PORT INTERFACE)')
-  .option('--unbind-port <port>', 'Unbind the interface from PORT')
-  .action(
-    async (
-      options: AgentOptions & { bindPort?: string[]; unbindPort?: string; readonly json?: boolean },
-    ) => {
-      const { bindPort, unbindPort } = options
-      if ((bindPort === undefined) === (unbindPort === undefined))
-        throw new CommandError('specify either --bind-port PORT INTERFACE or --unbind-port PORT')
-      const results = await withAgent(options, async (client) =>
-        client.transact([
-          unbindPort === undefined
-            ? await binding(client, bindPort)
-            : { op: 'delete', kind: 'binding', id: unbindPort },
-        ]),
-      )
-      if (options.json === true) printJson(results)
-    },
-  )
-
-addHostCommands(program)
-addClusterCommands(program)
-addStoreCommands(program)
-
-agentCommand('version', program)
-  .description('Show the client and agent versions')
-  .action(async (options: AgentOptions & { readonly json?: boolean }) => {
-    // This command also works with an agent that is too old for the others.
-    const running = await withAgent(options, (client) =>
-      client.call('GET', '/status?local=true'),
-    ).then(
-      (status) => fieldsOf(status).version,
-      (error) => {
-        // The exit status stays 0, because scripts ask for the client's version.
-        const isStopped =
-          error instanceof CliError && hasCode(error.cause, 'ENOENT', 'ECONNREFUSED')
-        if (!isStopped) console.error(`midonet: ${escapeLines(errorMessage(error))}`)
-        return undefined
-      },
-    )
-    if (options.json === true) printJson({ version, agent: running ?? null })
-    else
-      console.log(
-        `midonet ${version}, agent ${running ?? (options.server === undefined ? 'not running' : 'not reached')}`,
-      )
-  })
-
-program
-  .command('completion')
-  .description('Print a shell completion script')
-  .addHelpText('after', '\nExample:\n  source <(midonet completion bash)')
-  .argument('<shell>', shells.join(', '))
-  .argument('[words...]', 'Words to complete (used by the script)')
-  .action(async (shell: string, words: string[]) => {
-    if (shell !== 'words') console.log(completionScript(shell))
-    else console.log((await withAgent({}, (client) => complete(program, words, client))).join('\n'))
-  })
-
-arrangeHelp(program)
-
-async function binding(client: Client, words: readonly string[] = []) {
-  const [port, name, ...rest] = words
-  if (port === undefined || name === undefined || rest.length > 0)
-    throw new CommandError('--bind-port requires two arguments: PORT INTERFACE')
-  const { host } = await readLocalStatus(client)
-  const value = { id: port, host: host.id, interface: name }
-  return { op: 'create', kind: 'binding', id: port, value } as const
+/** Returns a program that has the command `name`, or by default all commands. */
+export async function loadProgram(
+  name?: string,
+  loadAgent: LoadAgent = async () => {},
+): Promise<Command> {
+  const program = new Command('midonet')
+    .description('See and control what your containers can reach.')
+    .version(version, '-V, --version', 'Show the client version')
+    .helpOption('-h, --help', 'Show help')
+    .commandsGroup('Advanced:')
+    .helpCommand('help [command]', 'Show help for a command')
+  const needed = modules.filter(([commands]) => name && commands.split(' ').includes(name))
+  for (const [, load] of needed.length > 0 ? needed : modules) (await load())(program, loadAgent)
+  arrangeHelp(program)
+  return program
 }
 
 /** Runs the command in `process.argv` and returns the exit status. */
-export async function runCommand(agent: LoadAgent): Promise<number> {
-  loadAgent = agent
+export async function runCommand(loadAgent: LoadAgent): Promise<number> {
+  const program = await loadProgram(process.argv[2], loadAgent)
   try {
     await program.parseAsync()
     return Number(process.exitCode ?? 0)

@@ -2,6 +2,7 @@
 
 import { randomUUID } from 'node:crypto'
 import { escapeControls } from '../../text/escape.ts'
+import { compare } from '../../text/order.ts'
 import type { Client, Item } from '../client.ts'
 import { CliError } from '../error.ts'
 import { childrenOf, findCollection } from '../resource/catalog.ts'
@@ -250,7 +251,7 @@ export class ShellSession {
     const [left = '', right = ''] = [a, b].map(
       ({ id }) => this.aliases.known(collection.name, id) ?? id,
     )
-    return byNumbers.compare(left, right)
+    return compare(left, right)
   }
 
   /** Resolves the references in the values of a command to ids. */
@@ -334,8 +335,6 @@ export class ShellSession {
     return ids.join(',')
   }
 }
-
-const byNumbers = new Intl.Collator('en', { numeric: true })
 
 function cleared(names: readonly string[]): Values {
   return new Map(names.map((name) => [name, { text: undefined, not: false }]))

@@ -15,6 +15,7 @@ import { type Selector, serviceFields } from '../../driver/container/select.ts'
 import { portBindingsOf } from '../../driver/model/ports/port-binding.ts'
 import { networkEgress } from '../../gateway/uplink/egress.ts'
 import { displayName, type Names } from '../../names/names.ts'
+import { compare } from '../../text/order.ts'
 import { addressOf, canonicalAddress, withPort } from '../../topology/cidr.ts'
 import { addressesOfEndpoint } from '../../topology/endpoint.ts'
 import { isOfService, isOfSwarm } from '../../topology/generated.ts'
@@ -40,14 +41,6 @@ export interface ClusterInventory {
   readonly containers: readonly ContainerSummary[]
   readonly groups: readonly GroupSummary[]
   readonly balancers: readonly BalancerSummary[]
-}
-
-let collator: Intl.Collator | undefined
-
-/** The collator is created on first use, because it loads the tables of ICU. */
-function compare(a: string, b: string): number {
-  collator ??= new Intl.Collator('en', { numeric: true })
-  return collator.compare(a, b)
 }
 
 const byName = (a: { name: string | undefined }, b: { name: string | undefined }) =>

@@ -2,7 +2,7 @@
 import { spawnSync } from 'node:child_process'
 import test from 'ava'
 import { formatFlows } from '../../cli/midonet/flow-view.ts'
-import { program } from '../../cli/midonet/main.ts'
+import { loadProgram } from '../../cli/midonet/main.ts'
 import { colorLine, wrapLine } from '../../cli/midonet/terminal.ts'
 import { manualPage } from '../../packaging/manual.ts'
 import fc from '../fast-check.ts'
@@ -50,14 +50,25 @@ test('flows fit 80 columns, with the newest last', (t) => {
   t.regex(lines.join('\n'), /….*12 +old .*allowed\n.*nnn.*allowed$/)
 })
 
-test('the help starts with the everyday commands, and fits 80 columns', (t) => {
-  const help = program.helpInformation()
+test('the help starts with the everyday commands, and fits 80 columns', async (t) => {
+  const help = (await loadProgram()).helpInformation()
   t.regex(help, /Everyday commands:\n {2}status.*\n {2}ps .*Advanced:/s)
   t.notRegex(help, /^Commands:|^.{81}/m)
 })
 
-test('the man page renders without warnings', (t) => {
-  const page = manualPage('1.0.0')
+test('a command is the same alone as among all, and the everyday ones load few others', async (t) => {
+  const all = await loadProgram()
+  for (const command of all.commands) {
+    const { commands } = await loadProgram(command.name())
+    const alone = commands.find((other) => other.name() === command.name())
+    t.is(alone?.helpInformation(), command.helpInformation())
+    if (/^(Lock|Everyday|Policies)/.test(command.helpGroup()) && command.name() !== 'console')
+      t.true(commands.length <= 3, command.name())
+  }
+})
+
+test('the man page renders without warnings', async (t) => {
+  const page = manualPage(await loadProgram(), '1.0.0')
   t.regex(page, /DESCRIPTION.*midonet cluster token rm.*EXIT STATUS.*FILES/s)
   const { stdout, stderr, error } = spawnSync('groff', ['-man', '-Tascii', '-P-cbou', '-ww'], {
     input: page,

@@ -3,7 +3,8 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import test from 'ava'
-import { program } from '../../cli/midonet/main.ts'
+import type { Command } from 'commander'
+import { loadProgram } from '../../cli/midonet/main.ts'
 import { describeSettings } from '../../core/settings.ts'
 import { isRemovedSetting } from '../../migrations/settings.ts'
 import { run } from '../../packaging/command.ts'
@@ -31,10 +32,10 @@ function wordsOf(page: string): readonly string[] {
 }
 
 /** Returns the options, subcommands and aliases that a command accepts today, including the hidden ones. */
-function acceptedBy(words: string): readonly string[] {
+function acceptedBy(program: Command, words: string): readonly string[] {
   if (words === 'cli')
     return wordsOf(run(process.execPath, [join(built, 'cli.js'), 'cli', '--help']))
-  let command: typeof program | undefined = program
+  let command: Command | undefined = program
   for (const word of words.split(' ').filter(Boolean))
     command = command?.commands.find((command) =>
       [command.name(), ...command.aliases()].includes(word),
@@ -55,13 +56,14 @@ function defaultsOf(help: string): Record<string, string | undefined> {
 
 const before = readFileSync(fixtureOf(release, 'help.txt'), 'utf8')
 
-test(`the commands and options of ${release} still exist`, (t) => {
+test(`the commands and options of ${release} still exist`, async (t) => {
+  const program = await loadProgram()
   const released: string[] = []
   const now: string[] = []
   for (const [command, page] of pagesOf(before)) {
     const qualify = (word: string) => `${command} ${word}`.trim()
     released.push(...wordsOf(page).map(qualify))
-    now.push(...acceptedBy(command).map(qualify))
+    now.push(...acceptedBy(program, command).map(qualify))
   }
   for (const word of ['status', '-V', 'agent --clean']) t.true(released.includes(word), word)
   t.deepEqual(

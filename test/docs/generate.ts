@@ -6,4 +6,4 @@ import { readProjectFile } from '../lab/install/manual.ts'
 import { generators } from './generated.ts'
 
 for (const [file, generate] of Object.entries(generators))
-  writeFileSync(join(project, file), generate(readProjectFile(file)))
+  writeFileSync(join(project, file), await generate(readProjectFile(file)))

@@ -5,9 +5,9 @@ import { readProjectFile, sectionOf } from '../lab/install/manual.ts'
 import { generators } from './generated.ts'
 
 for (const [file, generate] of Object.entries(generators))
-  test(`${file} is up to date`, (t) => {
+  test(`${file} is up to date`, async (t) => {
     const text = readProjectFile(file)
-    t.is(text, generate(text), 'run: npm run docs')
+    t.is(text, await generate(text), 'run: npm run docs')
   })
 
 test('the reference explains exactly the problem codes that exist', (t) => {

@@ -1,5 +1,5 @@
 import { describeCommands, type Term } from '../../cli/midonet/help.ts'
-import { program } from '../../cli/midonet/main.ts'
+import { loadProgram } from '../../cli/midonet/main.ts'
 import { describeSettings } from '../../core/settings.ts'
 import { reasons } from '../../simulator/explain/reason.ts'
 import { results } from '../../trace/verdict.ts'
@@ -7,11 +7,11 @@ import { readProjectFile } from '../lab/install/manual.ts'
 import { type Service, support } from '../lab/openstack/support.ts'
 
 /** A function for each file, which returns the file with its generated parts brought up to date. */
-export const generators: Readonly<Record<string, (text: string) => string>> = {
+export const generators: Readonly<Record<string, (text: string) => string | Promise<string>>> = {
   'plugin.json': describePluginSettings,
   'docs/reference/configuration.md': (text) =>
     fill(fill(text, 'settings', settingsTable()), 'plugin defaults', pluginDefaultsTable()),
-  'docs/reference/commands.md': (text) => fill(text, 'commands', commandSections()),
+  'docs/reference/commands.md': async (text) => fill(text, 'commands', await commandSections()),
   'docs/reference/codes.md': (text) =>
     fill(
       fill(text, 'codes', codesTable()),
@@ -100,8 +100,8 @@ function codesTable(): string {
   )
 }
 
-function commandSections(): string {
-  const { commands, shared } = describeCommands(program)
+async function commandSections(): Promise<string> {
+  const { commands, shared } = describeCommands(await loadProgram())
   const escaped = (text: string) => text.replaceAll(/[<*]/g, '\\$&')
   const item = ([term, text]: Term) => `- \`${term}\`: ${escaped(text)}`
   const entries = commands.flatMap(({ group, usage, description, terms }, at) => [

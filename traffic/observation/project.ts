@@ -1,13 +1,14 @@
 /** The labels that allow what the services of one project were seen to do on all their networks. */
+
 import type { LabelledService, PolicyNote, ProjectSuggestion } from '../../api/policy.ts'
 import {
   containerOptionNames,
   policyOptionNames,
   unfilteredLabel,
 } from '../../names/option-names.ts'
+import { compare } from '../../text/order.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { dnsProxyAddress, dnsProxyAddress6 } from '../../topology/policy/list.ts'
-import { compare } from '../entries.ts'
 import type { Observation, ServiceRecord } from './observation.ts'
 import { fileOf, mayBeJob, type ServiceSettings } from './settings.ts'
 import {

@@ -1,6 +1,8 @@
 /** The notes on what the records of a service show besides its entries. */
+
 import type { PolicyNote } from '../../api/policy.ts'
-import { compare, fullNote, unlistedNote } from '../entries.ts'
+import { compare } from '../../text/order.ts'
+import { fullNote, unlistedNote } from '../entries.ts'
 import { hasEntry, type Mark, type ServiceRecord } from './observation.ts'
 import type { RemarkKind } from './remarked.ts'
 

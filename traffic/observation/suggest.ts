@@ -1,9 +1,10 @@
 /** The lists that allow an observation, with notes on everything that the user should check. */
+
 import type { PolicyNote, SuggestedService, Suggestion } from '../../api/policy.ts'
 import { policyOptionNames } from '../../names/option-names.ts'
+import { compare } from '../../text/order.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { formatList } from '../../topology/policy/list.ts'
-import { compare } from '../entries.ts'
 import {
   type Loss,
   type Observation,

@@ -1,7 +1,9 @@
 /** The recorded denials that the lists would repeat, and the entries that would end them. */
+
 import type { Flow, FlowContainer } from '../../api/inspect-view.ts'
 import type { Denial } from '../../api/plan.ts'
 import { findOtherServer } from '../../policy/decision.ts'
+import { compare } from '../../text/order.ts'
 import { addressOf, hostCidr, isWithin } from '../../topology/cidr.ts'
 import { isOfSwarm } from '../../topology/generated.ts'
 import { groupBy } from '../../topology/group-by.ts'
@@ -18,7 +20,7 @@ import { isPublic } from '../../topology/policy/ranges.ts'
 import { endpointOfMember } from '../../topology/pool-member.ts'
 import { referrers } from '../../topology/referrers.ts'
 import { vipsAt } from '../../trace/packet.ts'
-import { compare, entriesOf, isListable, isListableName } from '../entries.ts'
+import { entriesOf, isListable, isListableName } from '../entries.ts'
 import type { Neighbor } from '../neighbor-spelling.ts'
 import { limits as observationLimits } from '../observation/observation.ts'
 import {

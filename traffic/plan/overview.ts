@@ -1,4 +1,5 @@
 /** The data of the console's policy page. */
+
 import type {
   Decision,
   DenialRow,
@@ -10,6 +11,7 @@ import { serviceText } from '../../api/inspect-text.ts'
 import { allowCommand, withUsualPort } from '../../api/plan.ts'
 import { jobOfNetwork } from '../../names/job.ts'
 import { displayName } from '../../names/names.ts'
+import { compare } from '../../text/order.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { hostNamer } from '../../topology/host-name.ts'
 import {
@@ -20,7 +22,6 @@ import {
   parseEntry,
 } from '../../topology/policy/entry.ts'
 import { isReference, referencesIn } from '../../topology/policy/list.ts'
-import { compare } from '../entries.ts'
 import {
   findLacks,
   type Lack,

@@ -6,6 +6,7 @@
  *   observed.ts, allow.ts: the additions ──────┤                ├─ overview.ts: the console
  *   usage.ts: the unused entries ──────────────┘                └─ job-offer.ts, status.ts: run and status
  */
+
 import { ApiError } from '../../api/error.ts'
 import {
   allowCommand,
@@ -18,10 +19,10 @@ import {
 } from '../../api/plan.ts'
 import type { PolicyNote } from '../../api/policy.ts'
 import { escapeControls } from '../../text/escape.ts'
+import { compare } from '../../text/order.ts'
 import { closest } from '../../text/typing.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { type Direction, directions, EntryError } from '../../topology/policy/entry.ts'
-import { compare } from '../entries.ts'
 import type { Coverage } from '../observation/coverage.ts'
 import type { ServiceRecord } from '../observation/observation.ts'
 import { findObstacles } from '../observation/project.ts'

@@ -1,6 +1,6 @@
 /** The notes of `midonet status` about the projects that need a decision. */
+import { compare } from '../../text/order.ts'
 import { groupBy } from '../../topology/group-by.ts'
-import { compare } from '../entries.ts'
 import { countOffers, findLacks, type Line, otherServerNote } from './denials.ts'
 import { type ServiceSources, Services } from './services.ts'
 

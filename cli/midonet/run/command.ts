@@ -1,5 +1,5 @@
 /** The command `midonet run`, which runs a container on a network of its own that denies what is not allowed. */
-import { Command } from 'commander'
+import type { Command } from 'commander'
 import { withAgent } from '../agent-command.ts'
 import { CommandError } from '../error.ts'
 import { readInvocation } from './invocation.ts'
@@ -60,14 +60,6 @@ export function addRunCommand(program: Command): void {
         return failureStatus
       })
     })
-}
-
-/** Runs the command in `process.argv` without loading the other commands, and returns the exit status. */
-export async function runAlone(): Promise<number> {
-  const program = new Command('midonet').helpOption('-h, --help', 'Show help')
-  addRunCommand(program)
-  await program.parseAsync()
-  return Number(process.exitCode ?? 0)
 }
 
 async function run(words: readonly string[], options: RunOptions): Promise<number> {
