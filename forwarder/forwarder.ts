@@ -278,9 +278,9 @@ export class Forwarder {
     this.traffic.follow(batch.changes)
     const { tags, bindings, changes } = this.topology.apply(batch)
     this.#points.follow(changes)
-    this.preparation.during(() => {
-      this.#flows.invalidate(tags)
-      this.#flows.invalidate(this.#vports.change(bindings))
+    this.preparation.during(changes, () => {
+      // The flows of a port that is about to lose its vport need no successors.
+      this.#flows.invalidate([...tags, ...this.#vports.change(bindings)])
       this.#flows.invalidate(this.#tunnels.sync())
       this.#flows.invalidate(this.#meters.sync())
       if (changes.some(({ kind }) => placementKinds.has(kind))) this.#migration?.follow(changes)

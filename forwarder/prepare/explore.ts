@@ -114,6 +114,10 @@ export class Exploration {
   #current = new Set<GuardedPrediction>()
   /** Whether a prediction has applied to a single connection. */
   #isTracked = false
+  /** The protocols of which some packet may pass without being a reply. */
+  readonly #opened = new Set<number>()
+  /** The predictions that pass only replies. */
+  readonly #replies = new Map<Prediction, Kind>()
 
   constructor(
     topology: VirtualTopology,
@@ -135,6 +139,19 @@ export class Exploration {
       ({ key, actions }) => actions !== undefined && ipFrag(key) !== fragLater,
     )
     if (this.#isTracked && !hasFlows) this.bounds.clear()
+  }
+
+  /** Returns the predictions, but no flow for the replies to requests that the opposite direction denies. */
+  predictionsBeside(opposite: Exploration | undefined): readonly Prediction[] {
+    if (opposite === undefined || opposite.bounds.size > 0) return this.predictions
+    const isAsked = ({ protocol, fragment }: Kind) =>
+      fragment === fragLater ? opposite.#opened.size > 0 : opposite.#opened.has(protocol)
+    return this.predictions.map((prediction) => {
+      const kind = this.#replies.get(prediction)
+      return kind === undefined || isAsked(kind)
+        ? prediction
+        : { ...prediction, actions: undefined }
+    })
   }
 
   *#exploreSubnets(start: FlowKey): Generator<void> {
@@ -237,6 +254,7 @@ export class Exploration {
       const isDenied = isRequest && this.#sim.check !== undefined
       const [ct, last] = this.#sim.actions.slice(0, this.#sim.actionCount).slice(-2)
       next = pass.actions && last?.kind === 'recirculate' ? this.#afterLookup(last.id) : undefined
+      this.#noteDirection(pass, kind, passes.length === 1 && next === undefined)
       const waypoint =
         last?.kind === 'recirculate' ? this.#topology.zones.waypoints.at(last.id) : undefined
       // Without an assumption, the header after NAT is not predictable.
@@ -251,6 +269,13 @@ export class Exploration {
     for (const pass of passes)
       this.predictions.push(isUseful ? pass : { ...pass, actions: undefined })
     return passes
+  }
+
+  /** Only the flow of a packet without NAT is known to answer the requests of the opposite search. */
+  #noteDirection(pass: Prediction, kind: Kind, isOnlyPass: boolean): void {
+    const isReply = this.#sim.check !== undefined
+    if (isReply && isOnlyPass) this.#replies.set(pass, kind)
+    if (!isReply && kind.fragment !== fragLater) this.#opened.add(kind.protocol)
   }
 
   /** Returns the key of the next pass, for a packet that belongs to no translated connection. */

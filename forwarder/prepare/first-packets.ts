@@ -54,6 +54,9 @@ export interface Node {
 /** The ingress fields of a key. */
 export type Ingress = readonly [vport: number, tunnelId?: number, tunnelSrc?: number]
 
+/** One side of a pair. */
+type End = readonly [VirtualBridgePort, Node]
+
 /** A router's link to its host. */
 type Exit = readonly [vport: number, host: Node, router: Node]
 
@@ -73,7 +76,10 @@ export class FirstPackets {
   readonly singles: FlowKey[] = []
   readonly #topology: VirtualTopology
   readonly #sim: Simulation
-  readonly #searches: (readonly [FlowKey, OpenAddress | undefined, Translate | undefined])[] = []
+  /** The searches with their first keys. */
+  readonly #searches = new Map<Exploration, FlowKey>()
+  /** The search of the other direction, for each search of a pair. */
+  readonly #opposites = new Map<Exploration, Exploration>()
 
   constructor(topology: VirtualTopology, sim: Simulation) {
     this.#topology = topology
@@ -86,10 +92,9 @@ export class FirstPackets {
       this.predictions.push(predict(this.#topology, key, 'ttl', this.#sim))
       yield
     }
-    for (const [key, open, translate] of this.#searches) {
-      const search = new Exploration(this.#topology, open, this.#sim, translate)
-      yield* search.run(key)
-      this.predictions.push(...search.predictions)
+    for (const [search, key] of this.#searches) yield* search.run(key)
+    for (const search of this.#searches.keys()) {
+      this.predictions.push(...search.predictionsBeside(this.#opposites.get(search)))
       for (const bound of search.bounds) this.bounds.add(bound)
     }
   }
@@ -188,26 +193,33 @@ export class FirstPackets {
     })
   }
 
-  /** Adds the traffic from one workload to another. At least one of them is local. */
-  addPair(from: VirtualBridgePort, to: VirtualBridgePort): void {
+  /** Adds the traffic between two workloads. At least one of them is local. */
+  addPair(first: VirtualBridgePort, second: VirtualBridgePort): void {
+    const others = this.nodesOf(second)
+    for (const own of this.nodesOf(first)) {
+      const other = others.find(({ address }) => typeof address === typeof own.address)
+      if (other === undefined) continue
+      const there = this.#addDirection([first, own], [second, other])
+      const back = this.#addDirection([second, other], [first, own])
+      if (there && back) this.#opposites.set(there, back).set(back, there)
+    }
+  }
+
+  #addDirection([from, sender]: End, [to, receiver]: End): Exploration | undefined {
     const ingress = this.#ingressOf(from, to)
     const isLocal = from.remote === undefined
-    const receivers = this.nodesOf(to)
-    for (const sender of this.nodesOf(from)) {
-      const receiver = receivers.find(({ address }) => typeof address === typeof sender.address)
-      if (receiver === undefined || ingress === undefined) continue
-      if (from.bridge === to.bridge) {
-        if (isLocal) this.resolve(ingress, sender, receiver, false)
-        // This flow carries the unicast probes of a neighbor entry and their replies.
-        if (typeof sender.address === 'number') this.#predict(arpOf(ingress, sender, receiver))
-        this.send(ingress, sender, receiver)
-        continue
-      }
-      const gateway = isLocal ? this.gatewayOf(from, sender) : this.gatewayOf(to, receiver)
-      if (gateway === undefined) continue
-      if (isLocal) this.send(ingress, sender, { ...receiver, mac: gateway.mac })
-      else this.send(ingress, { ...sender, mac: gateway.mac }, receiver)
+    if (ingress === undefined) return undefined
+    if (from.bridge === to.bridge) {
+      if (isLocal) this.resolve(ingress, sender, receiver, false)
+      // This flow carries the unicast probes of a neighbor entry and their replies.
+      if (typeof sender.address === 'number') this.#predict(arpOf(ingress, sender, receiver))
+      return this.send(ingress, sender, receiver)
     }
+    const gateway = isLocal ? this.gatewayOf(from, sender) : this.gatewayOf(to, receiver)
+    if (gateway === undefined) return undefined
+    return isLocal
+      ? this.send(ingress, sender, { ...receiver, mac: gateway.mac })
+      : this.send(ingress, { ...sender, mac: gateway.mac }, receiver)
   }
 
   #ingressOf({ vport, remote }: VirtualBridgePort, to: VirtualBridgePort): Ingress | undefined {
@@ -243,8 +255,16 @@ export class FirstPackets {
     return undefined
   }
 
-  send(ingress: Ingress, from: Node, to: Node, open?: OpenAddress, translate?: Translate): void {
-    this.#searches.push([ipKeyOf(ingress, from, to), open, translate])
+  send(
+    ingress: Ingress,
+    from: Node,
+    to: Node,
+    open?: OpenAddress,
+    translate?: Translate,
+  ): Exploration {
+    const search = new Exploration(this.#topology, open, this.#sim, translate)
+    this.#searches.set(search, ipKeyOf(ingress, from, to))
+    return search
   }
 
   /** Adds address resolution. `isRouter` adds the probes that confirm an entry, which the agent would answer. */

@@ -10,7 +10,9 @@ import { readsServerName } from '../../simulator/device/rule.ts'
 import { hasNamesInDatapath } from '../../simulator/port/tracked.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import { groupBy } from '../../topology/group-by.ts'
+import type { Change } from '../../topology/store/store.ts'
 import type { RemoteSenders } from '../offload/remote-senders.ts'
+import { JoiningPorts } from './joining-ports.ts'
 import { MarkRenewal } from './marks.ts'
 import { narrowFlows } from './narrow.ts'
 import { OpenPeers } from './open-peers.ts'
@@ -32,6 +34,7 @@ export class FlowPreparation {
   readonly #dependencies: FlowPreparationDependencies
   readonly #peers: OpenPeers
   readonly #spare: SpareAddresses
+  readonly #joining: JoiningPorts
   /** These are undefined if the datapath has no guards. */
   readonly #preparer: Preparer | undefined
   readonly #flows: FlowRenewal | undefined
@@ -44,12 +47,14 @@ export class FlowPreparation {
     const { datapath, topology, flows, senders, now } = dependencies
     this.#peers = new OpenPeers(datapath.connections, now)
     this.#spare = new SpareAddresses(now)
+    this.#joining = new JoiningPorts(now, (port) => this.#preparer?.noteJoined(port))
     this.#dependencies = dependencies
     if (!datapath.capabilities.guard) return
     this.#preparer = new Preparer({
       topology,
       flows,
       peers: this.#peers,
+      joining: this.#joining,
       admits: (sender) => senders?.admitEarly(sender) ?? true,
     })
     this.#flows = new FlowRenewal(dependencies)
@@ -62,18 +67,21 @@ export class FlowPreparation {
 
   /** Whether there is work now, or after a pause. */
   get isPreparing(): boolean {
-    return this.hasWork || this.#peers.isWaiting || this.#spare.isWaiting
+    return this.hasWork || [this.#peers, this.#spare, this.#joining].some((part) => part.isWaiting)
   }
 
   /** Makes all remaining work due, because the agent is about to stop. */
   hurry(): void {
     this.#peers.hurry()
     this.#spare.hurry()
+    this.#joining.expire(Number.POSITIVE_INFINITY)
     this.check()
   }
 
   /** Runs a change of the topology. */
-  during(change: () => void): void {
+  during(changes: readonly Change[], change: () => void): void {
+    if (this.#preparer !== undefined)
+      this.#joining.follow(changes, this.#dependencies.topology.bindings)
     this.#change ??= 'later'
     this.renewing(change)
   }
@@ -120,6 +128,7 @@ export class FlowPreparation {
   check(): void {
     const { datapath, flows, senders, localPorts } = this.#dependencies
     if (this.#preparer === undefined) return
+    this.#joining.expire()
     if (this.#change !== undefined) this.#marks?.survey(localPorts(), this.#change === 'first')
     this.#change = undefined
     const used = [flows.table.pinned, datapath.counters().masks, senders?.zones.size ?? 0]

@@ -2,7 +2,7 @@
  * Installation of flows before their first packet, so that running workloads do not depend on the agent.
  *
  * The work is divided into tasks: one for each scope (a router with its bridges, or a bridge without a router),
- * one for the external traffic of each local workload, one for each ordered pair in a scope, and one for each address
+ * one for the external traffic of each local workload, one for each pair in a scope, and one for each address
  * that a workload has used and that it has resolved, or that is near one. The connections whose server name the
  * datapath checks have a task from the lookup on. tasks.ts runs them.
  */
@@ -22,12 +22,19 @@ import type {
 import { hasNamesInDatapath, summaryOf } from '../../simulator/port/tracked.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 import type { Growth, Membership } from '../../simulator/table/group-table.ts'
-import { type AnyAddress, balancerTag, linksTag, type Tag } from '../../simulator/table/tag.ts'
+import {
+  type AnyAddress,
+  balancerTag,
+  linksTag,
+  portTag,
+  type Tag,
+} from '../../simulator/table/tag.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { FlowInstaller, NewFlow } from '../flow/installer.ts'
 import { resolvedDestination } from '../flow/resolved-use.ts'
 import { BalancedPackets } from './balanced-packets.ts'
 import { type Address, FirstPackets } from './first-packets.ts'
+import type { JoiningPorts } from './joining-ports.ts'
 import { without } from './narrow.ts'
 import type { OpenPeers } from './open-peers.ts'
 import { Account, ranks, type Task, Tasks } from './tasks.ts'
@@ -80,6 +87,7 @@ export interface PreparerDependencies {
   /** Gives a remote port a connection limit if there is plenty of room, and returns whether it has one. */
   readonly admits: (sender: Zone) => boolean
   readonly peers: OpenPeers
+  readonly joining: Pick<JoiningPorts, 'has'>
 }
 
 /** Keeps the prepared flows of this host up to date. */
@@ -159,6 +167,11 @@ export class Preparer {
   retry(): void {
     for (const [task, bounds] of this.#tasks.limited)
       if (sharedBounds.some((bound) => bounds.has(bound))) this.#tasks.repeat(task)
+  }
+
+  /** Prepares a port that has waited for its container. */
+  noteJoined(port: string): void {
+    this.#tasks.invalidate([portTag(port)])
   }
 
   /** Follows new subnets of resolved addresses. The finished tasks need no new search for them. */
@@ -297,6 +310,7 @@ export class Preparer {
 
   /** Chooses the workloads of a scope, and adds and removes their tasks. */
   #survey(device: VirtualRouter | VirtualBridge, scope: Scope): readonly Tag[] {
+    const { joining } = this.#dependencies
     const bridges = bridgesOf(device)
     for (const bridge of scope.bridges) if (scopeOf(bridge) !== device) this.#openScope(bridge)
     scope.bridges = bridges
@@ -306,7 +320,7 @@ export class Preparer {
     for (const { ports, floodTag } of bridges) {
       tags.push(floodTag)
       for (const port of ports) {
-        if (port.vport !== 0 && port.hasStaticEntries) local.push(port)
+        if (port.vport !== 0 && port.hasStaticEntries && !joining.has(port.id)) local.push(port)
         else if (port.vport !== 0) tags.push(port.tag)
         else if (port.remote && port.hasStaticEntries && remote.length <= limits.remote)
           remote.push(port)
@@ -348,9 +362,10 @@ export class Preparer {
     }
     const balanced = (packets: FirstPackets) =>
       new BalancedPackets(this.#dependencies.topology, packets)
-    const pair = (from: VirtualBridgePort, to: VirtualBridgePort) => (packets: FirstPackets) => {
-      packets.addPair(from, to)
-      if (to.vport !== 0) balanced(packets).addPair(from, to)
+    const pairWith = (other: VirtualBridgePort) => (packets: FirstPackets) => {
+      packets.addPair(port, other)
+      if (other.vport !== 0) balanced(packets).addPair(port, other)
+      if (port.vport !== 0) balanced(packets).addPair(other, port)
     }
     if (member.isLocal) {
       add(ranks.local, port, (packets) => balanced(packets).addWorkload(port))
@@ -365,8 +380,7 @@ export class Preparer {
     for (const [otherPort, other] of isPaired ? members : []) {
       if (!other.isPaired || !(member.isLocal || other.isLocal)) continue
       const rank = member.isLocal && other.isLocal ? ranks.local : ranks.remote
-      other.tasks.add(add(rank, otherPort, pair(port, otherPort)))
-      other.tasks.add(add(rank, otherPort, pair(otherPort, port)))
+      other.tasks.add(add(rank, otherPort, pairWith(otherPort)))
     }
     members.set(port, member)
   }

@@ -8,8 +8,17 @@
  */
 
 import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
-import { fragNone } from '../../packet/flow-key.ts'
-import { etherType, flagsWord, ipFrag, ipProto, tcpFlags, tpDst } from '../../packet/key-fields.ts'
+import { fragNone, word } from '../../packet/flow-key.ts'
+import {
+  ethDstHighWord,
+  ethDstLow,
+  etherType,
+  flagsWord,
+  ipFrag,
+  ipProto,
+  tcpFlags,
+  tpDst,
+} from '../../packet/key-fields.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { matchesName } from '../../topology/policy/entry.ts'
 import type { VirtualBridgePort } from '../device/device.ts'
@@ -63,7 +72,9 @@ export function observeServerName(
   port: VirtualBridgePort,
   table: TlsConnections,
 ): void {
-  if (!isWholeSegment(sim)) return
+  // A list names a neighbor as a container. Its pair then needs one flow instead of eight.
+  const receiver = port.bridge.macs.find(word(sim.work, ethDstHighWord), ethDstLow(sim.work))?.port
+  if (receiver?.container !== undefined || !isWholeSegment(sim)) return
   const dstPort = tpDst(sim.work)
   for (const port of observedPorts) seeDstPortRange(sim, port, port)
   if (observedPorts.some((port) => port === dstPort)) readPassively(sim, port, table)

@@ -50,6 +50,7 @@ export class Exclusions {
    * undefined if `value` itself is excluded, so that only an exact match is correct.
    */
   rangesFor(value: bigint, mask: bigint, all: bigint): readonly Range[] | undefined {
+    if (mask === 0n && this.#excluded.length + this.#lists.size === 0) return []
     const outside = complementOf([{ first: value & mask, last: value | (all & ~mask) }], all)
     const ranges = [...this.#excluded, ...[...this.#lists].flat(), ...outside]
       .filter(({ first }) => first <= all)

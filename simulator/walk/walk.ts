@@ -143,10 +143,10 @@ export class Walk {
       this.#lastRead = read
       return this.#lastMask
     }
-    const mask = maskOf(read)
+    const mask = maskOf(read, candidate.fill(0))
     for (let at = 0; at < keyWords; at++) mask[at] = word(mask, at) | word(this.#more, at)
     for (const other of known ?? []) if (equalKeys(other, mask)) return other
-    return this.#keep(read, mask)
+    return this.#keep(read, mask.slice())
   }
 
   /** Caches a mask. The first mask under each key is the one without other bits. */
@@ -309,8 +309,10 @@ function excludeAll(exclusions: Exclusions, set: Distinguisher): void {
   for (const address of set.addresses) exclusions.excludeSubnet(address, 32)
 }
 
-function maskOf(what: number): FlowKey {
-  const mask = createKey()
+/** The memory in which a mask is compared with the cached ones. A new key would cost a call of malloc. */
+const candidate = createKey()
+
+function maskOf(what: number, mask = createKey()): FlowKey {
   if (!(what & read.anySender)) mask[inPortWord] = 0xffff_ffff
   if (what & read.ethDst) mask.set([0xffff, 0xffff_ffff], ethDstHighWord)
   if (what & read.ethSrc) mask.set([0xffff, 0xffff_ffff], ethSrcHighWord)
