@@ -17,6 +17,11 @@ async function runAgent(): Promise<void> {
   // V8 would grow the young generation to 32 MB, and the old one to four times its content.
   for (const flag of ['--semi-space-growth-factor=1', '--heap-growing-percent=30'])
     setFlagsFromString(flag)
+  // Waking other threads costs more than the collection of so small a generation.
+  setFlagsFromString('--no-parallel-scavenge')
+  // The best compiler would spend more time on the code of a container's start than it saves. Node.js 22 has a second.
+  if (Number.parseInt(process.versions.node, 10) >= 22)
+    setFlagsFromString('--invocation-count-for-turbofan=30000')
   const path = process.env.MIDONET_MANAGED_SOCKET
   const earlySocket = path ? await openEarlySocket(path) : undefined
   const { tuneAllocator } = await import('./datapath/linux/allocator.js')

@@ -74,6 +74,8 @@ export interface Links {
   createVeth(request: VethRequest): void
   /** Removes a link, and the peer of a veth. An unknown name is not an error. */
   remove(name: string): void
+  /** Like `remove`. The kernel needs tens of milliseconds for that, in which the calling thread can do other work. */
+  removeInBackground(name: string): Promise<void>
   setUp(name: string): void
   setDown(name: string): void
   setMtu(name: string, mtu: number): void

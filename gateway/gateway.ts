@@ -158,7 +158,8 @@ class HostGateway implements Gateway {
     })
     scope.addProblems('gateway', () => reconciler.problems)
     scope.onCheck(() => {
-      reconciler.distrustFirewalls()
+      // The kernel reports changes of rules, but not all remedies, such as the installation of a program.
+      if (reconciler.problems.length > 0) reconciler.distrustFirewalls()
       this.#compareAtMs = scope.clock.now()
       return this.#checks.run()
     })

@@ -5,6 +5,8 @@
  *   message     u32 length  u16 type  u16 flags  u32 sequence  u32 port  payload…  (aligned to 4)
  *   attribute   u16 length  u16 type  payload…                                     (aligned to 4)
  */
+import { write as writeInPool } from 'node:fs'
+import { promisify } from 'node:util'
 import {
   type Arena,
   arena,
@@ -270,6 +272,16 @@ export class NetlinkSocket {
   change(name: string, type: number, flags: number, payload: Uint8Array): void {
     this.#send(name, type, flags | flag.ack, payload)
     this.#receive(name, ignore)
+  }
+
+  /**
+   * Requests a change from a thread of Node's pool, and resolves when the kernel has handled it. The next request
+   * discards a rejection, because no other has the sequence number 0.
+   */
+  async submit(type: number, payload: Uint8Array): Promise<void> {
+    const bytes = new Uint8Array(headerSize + payload.length)
+    encodeMessage({ type, flags: request, sequence: 0, payload }, bytes)
+    await promisify(writeInPool)(this.#fd, bytes)
   }
 
   /** Requests one object. @throws NetlinkError */

@@ -87,7 +87,7 @@ export class RouteLinks implements Links {
   }
 
   find(name: string): Link | undefined {
-    const payload = new PayloadWriter().bytes(linkHeader(0)).attributeText(ifla.name, name).finish()
+    const payload = linkNamed(name)
     return this.#guard(
       () => this.#socket.query(`find link ${name}`, message.getLink, payload).map(decodeLink)[0],
       // ERANGE: a name too long for any interface.
@@ -122,8 +122,13 @@ export class RouteLinks implements Links {
   }
 
   remove(name: string): void {
-    const payload = new PayloadWriter().bytes(linkHeader(0)).attributeText(ifla.name, name).finish()
-    this.#change(`remove link ${name}`, message.delLink, 0, payload, ['ENODEV', 'ERANGE'])
+    this.#change(`remove link ${name}`, message.delLink, 0, linkNamed(name), ['ENODEV', 'ERANGE'])
+  }
+
+  async removeInBackground(name: string): Promise<void> {
+    await this.#socket.submit(message.delLink, linkNamed(name))
+    // Only a request with a response shows why it fails.
+    if (this.find(name) !== undefined) this.remove(name)
   }
 
   setUp(name: string): void {
@@ -343,6 +348,10 @@ export function readPeerMac(socket: NetlinkSocket, index: number): number | unde
 /** struct ifinfomsg */
 export function linkHeader(index: number, flags = 0, change = 0): Uint8Array {
   return new PayloadWriter().u8(0).u8(0).u16(0).u32(index).u32(flags).u32(change).finish()
+}
+
+function linkNamed(name: string): Uint8Array {
+  return new PayloadWriter().bytes(linkHeader(0)).attributeText(ifla.name, name).finish()
 }
 
 /** Writes the attributes of one end of a new veth pair. Without `mac`, the kernel chooses an address. */

@@ -3,6 +3,7 @@
  * check passes. Its stop signal drains it until its stop timeout has passed. The loop waits for no request to Docker,
  * because a stopping server accepts connections only for a moment.
  */
+
 import { constants } from 'node:os'
 import { idle } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
@@ -12,9 +13,11 @@ import type { Endpoint, PoolMember } from '../../topology/model.ts'
 import { servedMark } from '../../topology/references.ts'
 import { marked } from '../../topology/referrers.ts'
 import type { Change } from '../../topology/store/store.ts'
+import { indexed } from '../../values/cache.ts'
 import type { Container } from '../container/record.ts'
 import type { ContainerRecords } from '../container/records.ts'
 import type { DriverState } from '../context.ts'
+import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerEvent } from '../engine/docker-events.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { isHeld } from '../model/policy/hold.ts'
@@ -124,13 +127,17 @@ export class Readiness {
     if (docker.containers === undefined) return before
     // A listing may lack the endpoints of a running container, but one from before a start must not count for it.
     const owner = before === 'starting' ? undefined : records.ofEndpoint(id)?.id
-    const listed = docker.containers.find(
-      (container) => container.id === owner || container.endpoints.some((one) => one.id === id),
-    )
+    const [listed] = [id, owner ?? ''].flatMap((key) => withId(docker.containers ?? [], key))
     if (listed !== undefined && !this.#drains.has(id)) return listed.unready
     return before ?? 'stopping'
   }
 }
+
+/** Finds a container by its id or by that of an endpoint. */
+const withId = indexed<DockerContainer>(({ id, endpoints }) => [
+  id,
+  ...endpoints.map((one) => one.id),
+])
 
 /** After the stop timeout, Docker needs a moment to kill the container. */
 const killMs = 1_000

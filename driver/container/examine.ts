@@ -34,6 +34,8 @@ export const limits = {
   waitMs: 2_000,
   /** The number of endpoints whose options are kept from CreateEndpoint. */
   options: 4_096,
+  /** The number of images whose labels are kept. */
+  images: 64,
 } as const
 
 /** The dependencies of the examination. */
@@ -54,6 +56,8 @@ export class Examiner {
     maxSize: limits.options,
     sizeCalculation: () => 1,
   })
+  /** The requests for the labels of images. An id is a digest, so they never change. */
+  readonly #images = new LRUCache<string, Promise<Options | undefined>>({ max: limits.images })
   /** The number of pending requests that have exceeded `limits.waitMs`. Join then sends no further one. */
   #overdue = 0
 
@@ -186,13 +190,16 @@ export class Examiner {
 
   async #readImage({ image }: Container): Promise<{ labels: Options } | { failure: ImageFailure }> {
     const { docker, records } = this.#dependencies
+    const request = this.#images.get(image) ?? docker.client.imageLabels(image)
+    this.#images.set(image, request)
     const gone = { reason: 'Docker no longer has that image', isTemporary: !records.isLoaded }
     const result = await this.waitFor(
-      docker.client.imageLabels(image).then(
+      request.then(
         (labels) => (labels === undefined ? { failure: gone } : { labels }),
         (error: unknown) => ({ failure: { reason: errorMessage(error), isTemporary: true } }),
       ),
     )
+    if (result === 'no response' || 'failure' in result) this.#images.delete(image)
     return result === 'no response' ? { failure: lateImage } : result
   }
 

@@ -29,6 +29,8 @@ export const limits = {
 interface Entry {
   /** The last result. Its record stays in use while a later inspection fails. */
   inspection?: Container
+  /** The listed container that `inspection` was last found to match. Each reader of a listing asks about all. */
+  matched?: DockerContainer | undefined
   failure?: string | undefined
   /** Whether the last inspection took longer than its readers wait. They do not wait for the next one. */
   wasLate?: boolean
@@ -128,9 +130,12 @@ export class Inspections {
     return wasLate === true || nowMs - (pending?.sinceMs ?? nowMs) >= limits.waitMs
   }
 
-  #isOutdated({ id, name, endpoints }: DockerContainer): boolean {
-    const inspection = this.#entries.get(id)?.inspection
-    if (inspection === undefined) return true
+  #isOutdated(container: DockerContainer): boolean {
+    const { id, name, endpoints } = container
+    const entry = this.#entries.get(id)
+    if (entry?.inspection === undefined) return true
+    if (entry.matched === container) return false
+    const { inspection } = entry
     const listed = new Set(endpoints.map((endpoint) => endpoint.id))
     const inspected = inspection.networks.flatMap(({ endpoint }) => endpoint || [])
     const unlisted = inspected.filter((endpoint) => !listed.has(endpoint))
@@ -139,7 +144,10 @@ export class Inspections {
       unlisted.some((endpoint) => this.#dependencies.store.get('endpoint', endpoint) !== undefined)
     )
       return false
-    return inspection.name !== name || unlisted.length > 0 || inspected.length !== listed.size
+    if (inspection.name !== name || unlisted.length > 0 || inspected.length !== listed.size)
+      return true
+    entry.matched = container
+    return false
   }
 
   async #inspect(id: string, entry: Entry): Promise<void> {
@@ -152,6 +160,7 @@ export class Inspections {
       entry.wasLate = false
       if (description === undefined) return
       entry.inspection = readContainer(id, description)
+      entry.matched = undefined
       this.#publish(entry.inspection, isLate)
     } catch (error) {
       entry.failure = errorMessage(error)

@@ -428,7 +428,8 @@ function jobOf({ Name, Labels }: Dockerode.NetworkInspectInfo): string | undefin
   return Labels?.[jobLabel] === id ? id : undefined
 }
 
-function isMidonetKey(key: string): boolean {
+/** Returns whether a label or an option has MidoNet's prefix. */
+export function isMidonetKey(key: string): boolean {
   return key.startsWith('org.midonet.')
 }
 

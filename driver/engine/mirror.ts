@@ -17,6 +17,7 @@ import { orAfter, until } from '../../runtime/wait.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { ChangeBatch, Store } from '../../topology/store/store.ts'
+import { Concerns } from './concerns.ts'
 import {
   type DockerClient,
   type DockerContainer,
@@ -29,7 +30,7 @@ import { NameTable } from './names.ts'
 
 /** The intervals of the mirror. */
 export const limits = {
-  /** The delay between an event and the listing of containers. */
+  /** The delay between an urgent event and the listing of containers. After other events, it is `confirmMs`. */
   eventMs: 50,
   /** Docker updates its lists after it has sent an event. A listing is reliable once this time has passed. */
   confirmMs: 1_000,
@@ -81,6 +82,7 @@ export class DockerMirror {
   readonly #conditions = new Emitter<DockerEvent>()
   readonly #updates = new Emitter<'containers' | 'networks' | 'name'>()
   readonly #table: NameTable
+  readonly #concerns: Concerns
   readonly #streamLoop: Loop
   readonly #containersLoop: Loop
   readonly #networksLoop: Loop
@@ -97,7 +99,7 @@ export class DockerMirror {
   #mayAllHaveChanged = true
   /** The networks that the next listing must inspect even if Docker's list omits them. */
   readonly #expected = new Set<string>()
-  /** A listing that begins before this time may still lack the last change of a MidoNet network. */
+  /** A listing that begins before this time may still lack the last change. */
   #reliableFromMs = 0
   /** The callers that wait for the name of a local object, each with the time from which to list networks for it. */
   readonly #awaited = new Set<{ readonly fromMs: number }>()
@@ -108,6 +110,11 @@ export class DockerMirror {
     this.#scope = scope
     this.#dependencies = dependencies
     this.#table = new NameTable(store)
+    this.#concerns = new Concerns({
+      containers: () => this.#containers ?? [],
+      isOwnNetwork: (id) =>
+        (store.get('network', id) ?? this.#networks?.find((one) => one.id === id)) !== undefined,
+    })
     this.#unresponsive = scope.findings()
     this.#uninspected = scope.findings()
     const loop = (settings: LoopSettings) =>
@@ -177,6 +184,11 @@ export class DockerMirror {
   isOwnNetwork(id: string): boolean {
     const { driver } = this.#dependencies
     return this.networks.some((network) => network.id === id && isDriver(network.driver, driver))
+  }
+
+  /** Returns whether an event is about anything but a container without a network or a label of MidoNet. */
+  concerns(event: DockerEvent): boolean {
+    return this.#concerns.has(event)
   }
 
   /** Whether Docker has responded to this agent. At boot, it starts containers before it serves requests. */
@@ -313,14 +325,21 @@ export class DockerMirror {
     return idle
   }
 
-  #follow({ type, id }: DockerEvent): void {
+  #follow(event: DockerEvent): void {
+    const { type, id } = event
     if (type === 'service' || type === 'node') return
-    this.#containersLoop.within(limits.eventMs)
+    const isUrgent = this.#concerns.isUrgent(event)
+    this.#containersLoop.within(isUrgent ? limits.eventMs : limits.confirmMs)
+    // The listing for an earlier event may be about to begin.
+    if (!isUrgent) this.#doubtFor(limits.eventMs)
     if (type === 'any' || id === undefined) this.#mayAllHaveChanged = true
     if (type !== 'network' || id === undefined) return
     this.#markChanged(id)
-    if (this.#dependencies.store.get('network', id) === undefined) return
-    this.#reliableFromMs = this.#scope.clock.now() + limits.confirmMs
+    if (this.#dependencies.store.get('network', id) !== undefined) this.#doubtFor(limits.confirmMs)
+  }
+
+  #doubtFor(ms: number): void {
+    this.#reliableFromMs = Math.max(this.#reliableFromMs, this.#scope.clock.now() + ms)
   }
 
   /** Docker's calls to the driver show a change even if the event stream has silently stopped. */

@@ -5,7 +5,6 @@
  * the port, and the unbinding waits for the commit of DeleteEndpoint.
  */
 
-import { setImmediate } from 'node:timers/promises'
 import { LinkError, type Links } from '../../datapath/link.ts'
 import { unfilteredLabel } from '../../names/option-names.ts'
 import { hostCidr } from '../../topology/cidr.ts'
@@ -320,26 +319,35 @@ export async function leaveCall(context: CallContext, body: unknown): Promise<ob
   return {}
 }
 
-/** Deletes an endpoint's links after the response is sent, so that Docker does not wait for the kernel. */
+/** Deletes an endpoint's links in the background, so that neither Docker nor DNS lookups wait for the kernel. */
 export async function removeLinksLater(
   context: DriverContext,
   id: string,
   names: readonly string[],
 ): Promise<void> {
-  for (const name of names) context.recent.touch(name)
-  await context.locks.take(id, async () => {
-    await setImmediate()
-    removeLinks(context, names)
+  const { recent, locks, links } = context
+  for (const name of names) recent.touch(name)
+  await locks.take(id, async () => {
+    // One at a time, because the store's writes need the other threads of the pool.
+    for (const name of names)
+      await locks
+        .take('links', () => links.removeInBackground(name))
+        .catch((error) => warnOfLink(context, name, error))
   })
 }
 
-/** Deletes links and logs failures. The reconciler deletes the remaining links later. */
-export function removeLinks({ links, warn }: DriverContext, names: readonly string[]): void {
+/** Deletes links and logs failures. */
+export function removeLinks(context: DriverContext, names: readonly string[]): void {
   for (const name of names) {
     try {
-      links.remove(name)
+      context.links.remove(name)
     } catch (error) {
-      warn(`link ${name} could not be removed: ${errorMessage(error)}`)
+      warnOfLink(context, name, error)
     }
   }
+}
+
+/** The reconciler deletes the link later. */
+function warnOfLink({ warn }: DriverContext, name: string, error: unknown): void {
+  warn(`link ${name} could not be removed: ${errorMessage(error)}`)
 }

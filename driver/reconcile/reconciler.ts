@@ -40,7 +40,7 @@ import { Symptoms } from './symptoms.ts'
 export const limits = {
   /** With `confirmMs`, a difference that causes no event is found within a minute. */
   passMs: 50_000,
-  /** The interval while there is a problem or a skipped difference, so that a change is noticed soon. */
+  /** The interval while there is a problem or a skipped difference, or while other drivers' containers change. */
   problemMs: 10_000,
   /** The delay between an event and the next pass. Events arrive in bursts. */
   eventMs: 2_000,
@@ -110,6 +110,8 @@ export class Reconciler {
   #listed: readonly string[] = []
   #fullDueMs = 0
   #managesSwarm = true
+  /** Docker's last response about itself, for which it runs several programs. Only a full pass asks again. */
+  #engine: DockerEngine | undefined
   /** The time from which the next pass reads the namespaces of all containers. */
   #sandboxesDueMs = 0
   /** Whether the last pass has skipped a difference, because a driver call had just touched its object. */
@@ -130,7 +132,8 @@ export class Reconciler {
     this.#loop = scope.loop({
       name: 'docker-reconciler',
       triggers: [
-        onEvent(docker.events, isRelevant, limits.eventMs),
+        onEvent(docker.events, (event) => this.#follow(event), limits.eventMs),
+        onEvent(docker.events, isRelevant, limits.problemMs),
         onLinks(linkEvents, (event) => this.#isBoundLinkLost(event), limits.eventMs),
       ],
       retry: { firstMs: confirm, mostMs: Math.min(reconcile, limits.problemMs) },
@@ -160,6 +163,12 @@ export class Reconciler {
 
   #now(): number {
     return this.#scope.clock.now()
+  }
+
+  /** Returns whether an event needs an early pass. */
+  #follow(event: DockerEvent): boolean {
+    if (event.type === 'any' || event.type === 'node') this.#engine = undefined
+    return isRelevant(event) && this.#dependencies.docker.concerns(event)
   }
 
   /** The differences that the agent cannot repair, or has not repaired yet. */
@@ -277,7 +286,8 @@ export class Reconciler {
     if (isFull) this.#fullDueMs = this.#now() + this.#timers.reconcile
     const listing = await (isFull ? docker.listFresh(expected) : docker.listChanged(expected))
     const details = await readContainers(docker, containers, listing, state)
-    const engine = await docker.client.engine()
+    const engine = (isFull ? undefined : this.#engine) ?? (await docker.client.engine())
+    this.#engine = engine
     if (!this.#isKnownEngine(made, engine, listing.networks)) return undefined
     this.#managesSwarm = engine.swarm === 'all'
     this.#listed = listing.networks.map(({ id }) => id)

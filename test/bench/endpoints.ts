@@ -114,6 +114,7 @@ class NoLinks implements Links {
   find = (): undefined => undefined
   createVeth(): void {}
   remove(): void {}
+  async removeInBackground(): Promise<void> {}
   setUp(): void {}
   setDown(): void {}
   setMtu(): void {}

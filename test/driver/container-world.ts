@@ -200,7 +200,7 @@ export class ContainerWorld {
     const { networks = { red: {} }, createdMs = Date.now() + 60_000 } = settings
     const created = { ...settings, id, name, networks, createdMs, endpoints: new Map() }
     this.#created.set(name, created)
-    this.fake.images.set(`image-${name}`, named(settings.imageLabels))
+    this.fake.images.set(imageOf(name, settings), named(settings.imageLabels))
     this.#publish(created, false)
     this.fake.emit({ type: 'container', action: 'create', id })
   }
@@ -417,7 +417,16 @@ export class ContainerWorld {
       id: '',
       name: network,
     }))
-    return { id, name, createdMs, labels, image: `image-${name}`, endpoints, createdOn, unjoined }
+    return {
+      id,
+      name,
+      createdMs,
+      labels,
+      image: imageOf(name, created),
+      endpoints,
+      createdOn,
+      unjoined,
+    }
   }
 
   #publish(created: Created, isRunning: boolean): void {
@@ -452,4 +461,9 @@ export class ContainerWorld {
     this.#write(`containers/${listed.id}/config.v2.json`, JSON.stringify(description))
     this.#write(`containers/${listed.id}/hostconfig.json`, JSON.stringify(HostConfig))
   }
+}
+
+/** As in Docker, images with other labels have other ids. */
+function imageOf(name: string, { imageLabels = {} }: Settings): string {
+  return ['image', name, ...Object.entries(imageLabels).flat()].join('-')
 }

@@ -1,5 +1,6 @@
 /** An in-memory fake of the kernel's links, with fault injection. */
 
+import { setImmediate } from 'node:timers/promises'
 import type { HostEvent } from '../../datapath/link.ts'
 import {
   type HostRoute,
@@ -64,6 +65,11 @@ export class FakeLinks implements Links {
     host.peer = peer
     peer.peer = host
     this.#links.push(host, peer)
+  }
+
+  async removeInBackground(name: string): Promise<void> {
+    await setImmediate()
+    this.remove(name)
   }
 
   remove(name: string): void {

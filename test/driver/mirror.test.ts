@@ -128,3 +128,24 @@ test('a burst of events causes a single request', async (t) => {
   await clock.advance(10_000)
   t.is(fake.count('containers'), before + 1)
 })
+
+test("the events of other drivers' containers share a listing each second, but own ones get theirs at once", async (t) => {
+  const { fake, clock, list } = await start(t)
+  await list()
+  await clock.advance(5_000)
+  const startOn = async (id: string, container: string, labels = {}) => {
+    fake.emit({ type: 'network', action: 'connect', id, attributes: { container } })
+    await clock.advance(100)
+    const before = fake.count('containers')
+    fake.emit({ type: 'container', action: 'start', id: container, attributes: labels })
+    await clock.advance(100)
+    return fake.count('containers') - before
+  }
+  const before = fake.count('containers')
+  for (let at = 10; at < 30; at++) await startOn('other', dockerId(at))
+  await clock.advance(5_000)
+  const listings = fake.count('containers') - before
+  t.true(listings >= 4 && listings <= 5, `${listings} listings in four seconds`)
+  t.is(await startOn('other', dockerId(30), { 'org.midonet.egress': 'none' }), 1)
+  t.is(await startOn(network, dockerId(31)), 1)
+})

@@ -48,6 +48,7 @@ export class FakeHost {
     at: (index) => [...this.#links.values()].find((link) => link.index === index),
     createVeth: (request) => this.#createVeth(request),
     remove: (name) => this.#remove(name),
+    removeInBackground: async (name) => this.#remove(name),
     setUp: (name) => this.#change(name, { up: true }),
     setDown: (name) => this.#change(name, { up: false }),
     setMtu: (name, mtu) => this.#change(name, { mtu }),

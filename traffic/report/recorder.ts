@@ -16,7 +16,7 @@ import { reversedAddress } from '../../policy/dns/reverse.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import { idle, type Loop } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import type { Source } from '../../runtime/trigger.ts'
+import { onEvent, type Source } from '../../runtime/trigger.ts'
 import { orAfter } from '../../runtime/wait.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { hasLists, referencesIn } from '../../topology/policy/list.ts'
@@ -95,11 +95,10 @@ export class Recorder {
       },
       resync: () => this.#findPresent('agent-failed'),
     })
-    scope.watch({
+    scope.loop({
       name: 'policy-report-names',
-      source: dependencies.nameUpdates,
-      handle: () => this.#nameAll(),
-      resync: () => this.#nameAll(),
+      triggers: [onEvent(dependencies.nameUpdates)],
+      pass: () => this.#nameAll(),
     })
     this.#watchTraffic()
     // The last read precedes the end of the worker, whose drain step is registered later.
