@@ -13,6 +13,7 @@ const rules = 100
 export interface Way {
   readonly name: string
   readonly measure: Measure
+  readonly rounds?: number
   readonly ours: Pair
   readonly peer: Pair
   readonly goal: number

@@ -4,7 +4,16 @@
  */
 import { type Engine, EngineError, hostAddress, outsideAddress } from '../lab/engine.ts'
 import { firstPort, load, newConnections, pairTo, start, type Way } from './connection-pairs.ts'
-import { client, compare, type Measure, type Pair, roundTrips, row, tcpStream } from './docker.ts'
+import {
+  client,
+  compare,
+  echoServer,
+  type Measure,
+  type Pair,
+  roundTrips,
+  row,
+  tcpStream,
+} from './docker.ts'
 import type { Row } from './row.ts'
 import { portCount } from './socket-address.ts'
 
@@ -14,7 +23,7 @@ const seconds = '1'
 export function serveOutside(engine: Engine, ours: Pair, peer: Pair): readonly [Pair, Pair] {
   const away = ['ip', 'netns', 'exec', 'outside'] as const
   engine.spawn(...away, 'iperf3', '-s')
-  engine.spawn(...away, 'taskset', '-c', '0', 'sockperf', 'server', '-p', '11111')
+  engine.spawn(...away, ...echoServer)
   for (const mode of ['answer', 'answer-udp'])
     engine.spawn(...away, process.execPath, load, mode, String(firstPort))
   return [
@@ -26,7 +35,7 @@ export function serveOutside(engine: Engine, ours: Pair, peer: Pair): readonly [
 /** Measures established connections between the pairs from `serveOutside`. */
 export async function benchStanding(engine: Engine, ours: Pair, peer: Pair): Promise<Row[]> {
   const stream = await compare(tcpStream(engine), [ours, peer])
-  const trips = await compare(roundTrips(engine), [ours, peer])
+  const trips = await compare(roundTrips(engine, 0.02), [ours, peer], 151)
   return [
     row('stream-outside', 'Gbit/s', stream, ours, peer, 1.1),
     row('rr-outside', '1/s', trips, ours, peer, 1.1),
@@ -36,10 +45,8 @@ export async function benchStanding(engine: Engine, ours: Pair, peer: Pair): Pro
 /** Returns the egress and ingress paths for new connections of the pairs from `serveOutside`. */
 export async function waysOutside(engine: Engine, ours: Pair, peer: Pair): Promise<Way[]> {
   const measure = newConnections(engine)
-  const linked = { ...ours, name: 'link', client: await startBehindLink(engine) }
   return [
     { name: 'conn-outside', measure, ours, peer, goal: 1.2 },
-    { name: 'conn-link', measure, ours: linked, peer, goal: 1 },
     {
       name: 'conn-published',
       measure: publishedConnections(engine),
@@ -51,14 +58,16 @@ export async function waysOutside(engine: Engine, ours: Pair, peer: Pair): Promi
   ]
 }
 
-/** Starts a container in a subnet that two routers use, so that its uplink performs NAT. */
-async function startBehindLink(engine: Engine): Promise<number> {
+/** Returns the egress of a container in a subnet that two routers use, so that its uplink performs NAT. */
+export async function wayBehindLink(engine: Engine, ours: Pair, peer: Pair): Promise<Way> {
   for (const name of ['twin1', 'twin2'])
     await engine.mustDocker(
       ...['network', 'create', '--driver', 'midonet', '--ipam-driver', 'midonet'],
       ...['--subnet', '10.4.0.0/24', '-o', `org.midonet.router=${name}`, name],
     )
-  return start(engine, 'bench-twin', 'twin1')
+  const linked = { ...ours, name: 'link', client: await start(engine, 'bench-twin', 'twin1') }
+  const measure = newConnections(engine, 0.2)
+  return { name: 'conn-link', measure, rounds: 41, ours: linked, peer, goal: 0.95 }
 }
 
 function udpQuestions(engine: Engine): Measure {

@@ -4,7 +4,7 @@
  */
 import { Engine } from '../lab/engine.ts'
 import { command, makeGroup, newConnections, pairTo, start, type Way } from './connection-pairs.ts'
-import { benchStanding, serveOutside, waysOutside } from './connections-outside.ts'
+import { benchStanding, serveOutside, wayBehindLink, waysOutside } from './connections-outside.ts'
 import { compare, type Pair, row } from './docker.ts'
 import type { Row } from './row.ts'
 
@@ -24,6 +24,14 @@ export function benchOutside(): AsyncGenerator<Row> {
     const ways = await waysOutside(engine, ...outside)
     yield* await benchStanding(engine, ...outside)
     yield* measureWays(engine, ways, 'conn-upcalls-outside')
+  })
+}
+
+/** Measures egress in NAT mode. */
+export function benchLink(): AsyncGenerator<Row> {
+  return onEngine(async function* (engine, same, peer) {
+    const way = await wayBehindLink(engine, ...serveOutside(engine, same, peer))
+    yield* measureWays(engine, [way], 'conn-upcalls-link')
   })
 }
 
@@ -53,8 +61,8 @@ export async function* measureWays(
 ): AsyncGenerator<Row> {
   const upcalls = new Map<string, number>()
   for (const way of ways) {
-    const { measure, ours, peer, goal } = way
-    yield row(way.name, '1/s', await compare(measure, [ours, peer]), ours, peer, goal)
+    const { measure, rounds, ours, peer, goal } = way
+    yield row(way.name, '1/s', await compare(measure, [ours, peer], rounds), ours, peer, goal)
     upcalls.set(way.name, await countUpcalls(engine, way))
   }
   yield worstOf(name, upcalls)

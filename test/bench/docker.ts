@@ -8,21 +8,28 @@
  * enables connection tracking in every container, which no driver can avoid, so the row `line` compares with
  * a veth pair between a and b themselves.
  *
- * Each figure is the median of eleven rounds after a warm-up. The tools run directly in the containers'
- * network namespaces, so that only the network is measured.
+ * The tools run directly in the containers' network namespaces, so that only the network is measured.
  */
+import { execFileSync } from 'node:child_process'
+import { readFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { inNamespace } from '../../datapath/linux/namespace.ts'
+import { close } from '../../datapath/linux/syscall.ts'
 import { Engine, EngineError, image } from '../lab/engine.ts'
 import type { Row } from './row.ts'
+import { connectTo, echoPort, pingPong, port, send } from './udp-load.ts'
 
-/** Many short rounds spread background load over both sides, and the median discards it. */
 const rounds = 11
-const seconds = 1
-const attachRounds = 25
+/** The speed of a virtual machine drifts by a tenth within seconds, which only short turns spread over all sides. */
+const short = { rounds: 151, seconds: 0.02, streamRounds: 51, streamSize: '256M' } as const
+const attachRounds = 41
 const udpLoad = new URL('udp-load.js', import.meta.url).pathname
 
 /** Both ends of a round trip share a CPU, because scheduler placement would otherwise dominate the result. */
 export const oneCpu = ['taskset', '-c', '0'] as const
+
+/** The server of `roundTrips`. */
+export const echoServer = [...oneCpu, process.execPath, udpLoad, 'echo'] as const
 
 /** A client container and a server container. */
 export interface Pair {
@@ -40,14 +47,15 @@ export async function* benchDocker(): AsyncGenerator<Row> {
   try {
     const { ours, routed, peer, bare, line } = await makePairs(engine)
     const limits = Object.entries({ limit: bare, line })
-    const tcp = await compare(tcpStream(engine), [ours, routed, peer, bare, line])
+    const all = [ours, routed, peer, bare, line]
+    const tcp = await compare(tcpStream(engine, ['-n', short.streamSize]), all, short.streamRounds)
     yield row('tcp-stream', 'Gbit/s', tcp, ours, peer, 1.15)
     yield row('tcp-stream-routed', 'Gbit/s', tcp, routed, peer, 0.95)
     yield* limits.map(([name, other]) => row(`${name}-stream`, 'Gbit/s', tcp, ours, other, 0.95))
-    const udp = await compare(smallUdp(engine), [ours, peer, bare, line])
+    const udp = await compare(smallUdp(engine), [ours, peer, bare, line], short.rounds)
     yield row('udp-small', 'packet/s', udp, ours, peer, 1.6)
     yield* limits.map(([name, other]) => row(`${name}-udp`, 'packet/s', udp, ours, other, 0.95))
-    const rr = await compare(roundTrips(engine), [ours, routed, peer, bare, line])
+    const rr = await compare(roundTrips(engine, short.seconds), all, short.rounds)
     yield row('rr', '1/s', rr, ours, peer, 1.25)
     yield row('rr-routed', '1/s', rr, routed, peer, 0.95)
     yield* limits.map(([name, other]) => row(`${name}-rr`, '1/s', rr, ours, other, 0.95))
@@ -106,7 +114,7 @@ export async function makeContainer(engine: Engine, name: string, network: strin
   const pid = Number(await engine.mustDocker('inspect', '-f', '{{.State.Pid}}', name))
   const net = ['nsenter', '-t', String(pid), '-n', '--'] as const
   engine.spawn(...net, 'iperf3', '-s')
-  engine.spawn(...net, ...oneCpu, 'sockperf', 'server', '-p', '11111')
+  engine.spawn(...net, ...echoServer)
   engine.spawn(...net, process.execPath, udpLoad, 'receive')
   return { pid, address: await engine.address(name, network) }
 }
@@ -137,43 +145,50 @@ export async function client(engine: Engine, pair: Pair, ...command: string[]): 
   throw new EngineError(`${pair.name}: ${command.join(' ')}: ${stderr} ${stdout.slice(-500)}`)
 }
 
-export function tcpStream(engine: Engine): Measure {
+/** `length` has the options of iperf3 that end a round. */
+export function tcpStream(engine: Engine, length = ['-t', '1', '-O', '0.3']): Measure {
   return async (pair) => {
-    const time = ['-t', String(seconds), '-O', '0.3']
-    const text = await client(engine, pair, 'iperf3', '-c', pair.address, '-J', ...time)
+    const text = await client(engine, pair, 'iperf3', '-c', pair.address, '-J', ...length)
     return JSON.parse(text).end.sum_received.bits_per_second / 1e9
+  }
+}
+
+/** Runs `use` with a UDP socket of the pair's client. */
+function withSocket<T>(engine: Engine, pair: Pair, to: number, use: (fd: number) => T): T {
+  const namespace = `/proc/${engine.pid}/root/proc/${pair.client}/ns/net`
+  const fd = inNamespace(namespace, () => connectTo(pair.address, to))
+  try {
+    return use(fd)
+  } finally {
+    close(fd)
   }
 }
 
 /** Measures the rate of small UDP packets at the receiver. */
 function smallUdp(engine: Engine): Measure {
-  const received = async (pair: Pair) => {
-    const { stdout } = await engine.run('cat', `/proc/${pair.server}/net/snmp`)
-    return Number(/^Udp: (\d+)/m.exec(stdout)?.[1])
+  const received = ({ server }: Pair) => {
+    const counters = readFileSync(`/proc/${engine.pid}/root/proc/${server}/net/snmp`, 'utf8')
+    return Number(/^Udp: (\d+)/m.exec(counters)?.[1])
   }
   return async (pair) => {
-    const before = await received(pair)
-    await client(engine, pair, process.execPath, udpLoad, 'send', pair.address, String(seconds))
-    return ((await received(pair)) - before) / seconds
+    const [before, startMs] = [received(pair), performance.now()]
+    withSocket(engine, pair, port, (fd) => send(fd, short.seconds))
+    return (1000 * (received(pair) - before)) / (performance.now() - startMs)
   }
 }
 
-/** Derives round trips from the median one-way latency, because background load distorts the mean. */
-export function roundTrips(engine: Engine): Measure {
+/** Derives round trips from the median latency, because background load distorts the mean. */
+export function roundTrips(engine: Engine, seconds = 1): Measure {
+  const taskset = (...words: string[]) =>
+    execFileSync('taskset', ['-p', ...words, String(process.pid)], { encoding: 'utf8' })
+  const allCpus = taskset().trim().split(' ').at(-1) ?? ''
   return async (pair) => {
-    const time = ['-t', String(seconds)]
-    const text = await client(
-      engine,
-      pair,
-      ...oneCpu,
-      'sockperf',
-      'ping-pong',
-      '-i',
-      pair.address,
-      ...time,
-    )
-    const oneWayUs = Number(/percentile 50\.000 = +([\d.]+)/.exec(text)?.[1])
-    return 1e6 / (2 * oneWayUs)
+    taskset('1')
+    try {
+      return 1000 / median(withSocket(engine, pair, echoPort, (fd) => pingPong(fd, seconds)))
+    } finally {
+      taskset(allCpus)
+    }
   }
 }
 

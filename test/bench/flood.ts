@@ -16,6 +16,7 @@ import { command, firstPort, makeGroup, newConnections, pairTo, start } from './
 import {
   client,
   compare,
+  echoServer,
   type Measure,
   median,
   oneCpu,
@@ -37,7 +38,7 @@ export async function* benchFlood(): AsyncGenerator<Row> {
     await command(engine, ['chain web add rule proto udp dst-port 11111 type accept'])
     const calm = await pairTo(engine, await start(engine, 'asker', member), 'b', member, [], oneCpu)
     const server = ['nsenter', '-t', String(calm.server), '-n', '--'] as const
-    engine.spawn(...server, ...oneCpu, 'sockperf', 'server', '-p', '11111')
+    engine.spawn(...server, ...echoServer)
     const attack = await pairTo(engine, await start(engine, 'flooder', member), 'target', member)
     // The flooder's kernel would otherwise reset the target's replies.
     await client(engine, attack, 'iptables', '-A', 'INPUT', '-p', 'tcp', '-j', 'DROP')

@@ -96,6 +96,18 @@ async function timePs(engine: Engine, side: Side): Promise<number> {
   return stderr.split(' ').reduce((sum, seconds) => sum + 1000 * Number(seconds), 0)
 }
 
+export async function benchMemory(): Promise<readonly Row[]> {
+  const engine = await Engine.startBare()
+  return onSmallHost(engine, 'ours', async () => {
+    await startContainers(engine)
+    await sleep(limits.restMs)
+    const agent = Usage.ofAgent(engine)
+    const [anonymous, maps] = [agent.memoryMb('RssAnon'), agent.mapsMb]
+    console.log('memory in MB:', { resident: agent.memoryMb(), anonymous, maps })
+    return [costRow('footprint-memory', 'MB', anonymous + maps, 101)]
+  })
+}
+
 export async function benchFootprint(): Promise<readonly Row[]> {
   const [ours, peer] = [await Engine.startBare(), await Engine.startBare()]
   const engines = { ours, peer }
@@ -113,16 +125,7 @@ export async function benchFootprint(): Promise<readonly Row[]> {
   }
   const measure = async (): Promise<readonly Row[]> => {
     await Promise.all([ours, peer].map(startContainers))
-    await sleep(limits.restMs)
-    const parts = [ours, peer].map(Usage.ofAgent).map((usage) => ({
-      resident: usage.memoryMb(),
-      anonymous: usage.memoryMb('RssAnon'),
-      maps: usage.mapsMb,
-    }))
-    console.log('memory in MB, ours and that of the release:', parts)
-    const [{ anonymous = 0, maps = 0 } = {}] = parts
     return [
-      costRow('footprint-memory', 'MB', anonymous + maps, 120),
       { name: 'footprint-ps', ...(await inTurn(timePs)), goal: 1.1 },
       { name: 'footprint-start', ...(await inTurn(timeStart)), goal: 1.1 },
     ]

@@ -1,8 +1,8 @@
-/** The time of `midonet observe`, `enforce` and `allow` beyond that of Compose, for an application with 50 services. */
+/** The time of `midonet observe`, `enforce` and `allow` beyond that of Compose, for 50 services and for a tenth. */
 import { ComposeFolder, installCommands } from '../lab/docker/compose-folder.ts'
 import { Engine, image } from '../lab/engine.ts'
 import { median } from './docker.ts'
-import { costRow } from './footprint.ts'
+import { costRow, withShippedNode } from './footprint.ts'
 import type { Row } from './row.ts'
 
 const limits = { services: 50, rounds: 3, goalMs: 2_000 } as const
@@ -10,7 +10,7 @@ const limits = { services: 50, rounds: 3, goalMs: 2_000 } as const
 const commands = {
   observe: 'observe',
   enforce: 'enforce',
-  allow: 'allow s0 s9:81',
+  allow: 'allow s0 s4:81',
   remove: 'enforce --remove',
 } as const
 
@@ -19,10 +19,21 @@ const timer = `#!/bin/sh
 start=$(date +%s%N); /run/tools/5/bin/docker-compose "$@"; code=$?
 echo $(($(date +%s%N) - start)) >>/run/apps/big/times; exit $code\n`
 
-const names = Array.from({ length: limits.services }, (_, at) => `s${at}`)
 const service = { image, command: 'httpd -f -h /www', stop_signal: 'SIGKILL' }
 
-export async function benchLockDown(): Promise<readonly Row[]> {
+export function benchLockDown(): Promise<readonly Row[]> {
+  return withShippedNode(async () => {
+    const usual = await timeCommands(limits.services / 10)
+    return [...(await timeCommands(limits.services))].flatMap(([name, ms]) => [
+      costRow(`lock-down-${name}`, 'ms', ms, limits.goalMs),
+      { ...costRow(`growth-${name}`, 'ms', ms, 10), peer: usual.get(name) ?? null },
+    ])
+  })
+}
+
+/** Returns the median time of each command. */
+async function timeCommands(count: number): Promise<ReadonlyMap<string, number>> {
+  const names = Array.from({ length: count }, (_, at) => `s${at}`)
   const engine = await Engine.start()
   try {
     await installCommands(engine, ['5'])
@@ -36,11 +47,9 @@ export async function benchLockDown(): Promise<readonly Row[]> {
     for (let round = 0; round < limits.rounds; round++)
       for (const [name, words] of Object.entries(commands)) {
         times.set(name, [...(times.get(name) ?? []), await ownMs(folder, words)])
-        if (name === 'observe') await useApplication(engine)
+        if (name === 'observe') await useApplication(engine, names)
       }
-    return [...times].map(([name, ms]) =>
-      costRow(`lock-down-${name}`, 'ms', median(ms), limits.goalMs),
-    )
+    return new Map([...times].map(([name, ms]) => [name, median(ms)]))
   } finally {
     await engine.close()
   }
@@ -53,7 +62,7 @@ async function ownMs(folder: ComposeFolder, words: string): Promise<number> {
 }
 
 /** Each service connects to the next three. */
-async function useApplication(engine: Engine): Promise<void> {
+async function useApplication(engine: Engine, names: readonly string[]): Promise<void> {
   for (const [at, name] of names.entries()) {
     const peers = [1, 2, 3].map((step) => names[(at + step) % names.length])
     await engine.exec(

@@ -1,9 +1,6 @@
 /**
- * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|bgp-gateways|docker|conn|trace|hosts|commit|
- * plugin|swarm|masks|qos|vtep|console|openstack|growth|idle|policy|lookups|sandbox|encryption|footprint|
- * writes|workloads|vip-hosts|endurance|scale|huge]`, or several of them: a table, and build/bench.json. `huge` takes
- * minutes and is measured only when it is named.
- * `inside`, `outside`, `flood` and `first` are the parts of `conn`.
+ * `npm run bench [NAME...]`: a table, and build/bench.json. `quick` selects what users wait for, in about ten minutes.
+ * `huge` is measured only when it is named.
  */
 
 import { join } from 'node:path'
@@ -19,7 +16,8 @@ import { benchRealChurn } from './churn-real.ts'
 import { benchCli } from './cli.ts'
 import { benchCluster } from './cluster.ts'
 import { benchCommit } from './commit.ts'
-import { benchConnections, benchOutside } from './connections.ts'
+import { benchCompose, benchCrowd } from './compose.ts'
+import { benchConnections, benchLink, benchOutside } from './connections.ts'
 import { benchConsole } from './console.ts'
 import { benchDnsPauses } from './dns-pauses.ts'
 import { benchDocker } from './docker.ts'
@@ -29,7 +27,7 @@ import { benchFaults, benchPortMove } from './faults.ts'
 import { benchFirstConnection } from './first-connection.ts'
 import { benchFlood } from './flood.ts'
 import { benchFlows } from './flows.ts'
-import { benchEndurance, benchFootprint, benchWrites } from './footprint.ts'
+import { benchEndurance, benchFootprint, benchMemory, benchWrites } from './footprint.ts'
 import { benchAttachmentGrowth, benchIdle, benchNetworkGrowth, benchPortGrowth } from './growth.ts'
 import {
   benchEncryption,
@@ -60,6 +58,7 @@ import { benchStoredLists } from './stored-lists.ts'
 import { benchNodeLoss, benchPlugin, benchSwarm } from './swarm.ts'
 import { benchTls } from './tls.ts'
 import { benchTrace } from './trace.ts'
+import { benchVipGrowth } from './vip-growth.ts'
 import { benchVipRate, benchVipUpcalls } from './vip-hosts.ts'
 import { benchVipLabel } from './vip-label.ts'
 import { benchVtep } from './vtep.ts'
@@ -74,6 +73,8 @@ interface Bench {
 }
 
 const benches: readonly Bench[] = [
+  { names: ['quick', 'compose'], needs: ['packages', 'conda-compose'], run: benchCompose },
+  { names: ['quick', 'crowd'], needs: ['packages', 'conda-compose'], run: benchCrowd },
   { names: ['sim'], run: benchSim },
   { names: ['sim', 'flows'], run: benchFlows },
   { names: ['state'], needs: ['packages'], run: benchStatePush },
@@ -95,7 +96,9 @@ const benches: readonly Bench[] = [
     run: () => benchAttachmentGrowth('web'),
   },
   { names: ['growth', 'growth-cni'], needs: ['packages'], run: () => benchAttachmentGrowth() },
+  { names: ['growth', 'growth-vip'], needs: ['packages'], run: benchVipGrowth },
   { names: ['idle'], needs: ['packages'], run: benchIdle },
+  { names: ['quick', 'footprint', 'memory'], needs: ['packages'], run: benchMemory },
   { names: ['footprint'], needs: ['packages', latestPlugin], run: benchFootprint },
   { names: ['writes'], needs: ['packages'], run: benchWrites },
   { names: ['endurance'], needs: ['packages'], run: benchEndurance },
@@ -106,9 +109,10 @@ const benches: readonly Bench[] = [
   { names: ['bgp'], needs: ['packages'], run: benchBgp },
   { names: ['bgp-hosts'], needs: ['packages'], run: benchBgpHosts },
   { names: ['bgp-gateways'], needs: ['packages'], run: benchBgpGateways },
-  { names: ['docker'], needs: ['packages'], run: benchDocker },
+  { names: ['quick', 'docker'], needs: ['packages'], run: benchDocker },
   { names: ['conn', 'inside'], needs: ['packages'], run: benchConnections },
   { names: ['conn', 'outside'], needs: ['packages'], run: benchOutside },
+  { names: ['quick', 'conn', 'link'], needs: ['packages'], run: benchLink },
   { names: ['conn', 'flood'], needs: ['packages'], run: benchFlood },
   { names: ['conn', 'first'], needs: ['packages'], run: benchFirstConnection },
   ...Object.entries(workloads).map(
@@ -121,7 +125,7 @@ const benches: readonly Bench[] = [
   { names: ['lock-down'], needs: ['packages', 'conda-compose'], run: benchLockDown },
   { names: ['tls'], needs: ['packages', 'proxy-packages'], run: benchTls },
   { names: ['stored-lists'], needs: ['packages'], run: benchStoredLists },
-  { names: ['sandbox'], needs: ['packages'], run: benchSandbox },
+  { names: ['quick', 'sandbox'], needs: ['packages'], run: benchSandbox },
   { names: ['cluster'], needs: ['packages'], run: benchCluster },
   { names: ['trace'], needs: ['packages'], run: benchTrace },
   { names: ['hosts'], needs: ['packages'], run: benchHosts },

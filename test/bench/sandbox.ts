@@ -5,6 +5,7 @@ import { built } from '../../packaging/project.ts'
 import { lingerMs } from '../../policy/dns/proxy.ts'
 import { Engine, EngineError, image } from '../lab/engine.ts'
 import { median } from './docker.ts'
+import { withShippedNode } from './footprint.ts'
 import type { Row } from './row.ts'
 
 const rounds = 15
@@ -20,14 +21,19 @@ const job = (...options: string[]) => [
   image,
   'true',
 ]
-const commands = [
+const commandLines = () => [
   job('--allow', 'packages.example.com:443/tls'),
   ['docker', 'run', '--rm', image, 'true'],
   job('--allow-file', '/run/long.list'),
-] as const
+]
 
 /** Measures the rows of `sandbox`. Each job also starts the DNS proxy, because no other container uses it. */
-export async function benchSandbox(): Promise<Row[]> {
+export function benchSandbox(): Promise<Row[]> {
+  return withShippedNode(compareJobs)
+}
+
+async function compareJobs(): Promise<Row[]> {
+  const commands = commandLines()
   const engine = await Engine.start()
   try {
     const times = commands.map((): number[] => [])
