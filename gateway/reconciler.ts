@@ -211,7 +211,7 @@ export class GatewayReconciler {
     const isRetaining = this.#collector.retained(store, links).size > 0
     if (isRetaining || this.#retained.size > 0) this.#needsAll = true
     if (!this.#needsAll) {
-      this.#removeStrays(true)
+      await this.#removeStrays(true)
       const routers = [...new Set([...routersToPlan(store, hostId), ...this.#desired.routers])]
       while (routers.length > 0 && !this.#needsAll && this.#retained.size === 0) {
         yield
@@ -261,7 +261,7 @@ export class GatewayReconciler {
       const { routers, revision, isPlanned } = await this.#plan(some, isAll)
       for (const router of (await this.#dependencies.vipPorts?.update()) ?? []) routers.add(router)
       // At startup, a complete store shows that a previous agent had set up the host.
-      this.#applyInterfaces(routers, isAll, isFirst && !isPlanned)
+      await this.#applyInterfaces(routers, isAll, isFirst && !isPlanned)
       if (isFirst) this.#remappedPorts.clear()
       // The rules of the previous agent are the only record of the retained uplinks, so they are left in place.
       if (this.state.uplinks.length > 0 || this.#retained.size === 0)
@@ -357,7 +357,11 @@ export class GatewayReconciler {
     return postponed
   }
 
-  #applyInterfaces(routers: ReadonlySet<string>, isAll: boolean, isAdopting: boolean): void {
+  async #applyInterfaces(
+    routers: ReadonlySet<string>,
+    isAll: boolean,
+    isAdopting: boolean,
+  ): Promise<void> {
     const { links, hostId } = this.#dependencies
     // Events may have arrived during the plan's transaction.
     links.deliver()
@@ -368,17 +372,17 @@ export class GatewayReconciler {
       const name = uplink?.interface ?? before?.interface ?? interfaceFor(hostId, router)
       if (isAll && before !== undefined) this.#interfaces.distrust(name)
       if (uplink === undefined && this.#retained.has(name)) continue
-      const changes = uplink ? this.#interfaces.ensure(uplink) : this.#interfaces.remove(name)
+      const changes = uplink ? this.#interfaces.ensure(uplink) : await this.#interfaces.remove(name)
       this.#report(changes, isAdopting || uplink === before)
     }
-    if (isAll) this.#removeStrays(isAdopting)
+    if (isAll) await this.#removeStrays(isAdopting)
   }
 
   /** Removes the uplinks that the kernel has, but that belong to no router. */
-  #removeStrays(isRepair: boolean): void {
+  async #removeStrays(isRepair: boolean): Promise<void> {
     for (const { name } of this.#dependencies.links.list().filter(isUplinkEnd))
       if (this.#desired.routerOf(name) === undefined && !this.#retained.has(name))
-        this.#report(this.#interfaces.remove(name), isRepair)
+        this.#report(await this.#interfaces.remove(name), isRepair)
   }
 
   async #applyRules(isCheck: boolean, isRepairing: boolean): Promise<void> {

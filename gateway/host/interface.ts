@@ -87,11 +87,11 @@ export class Interfaces {
   }
 
   /** Removes an uplink if it exists, and returns the changes. */
-  remove(name: string): readonly string[] {
+  async remove(name: string): Promise<readonly string[]> {
     this.#trusted.delete(name)
     const link = this.#links.find(name)
     if (link === undefined || !isUplinkEnd(link)) return []
-    this.#links.remove(name)
+    await this.#links.removeInBackground(name)
     return [`${name}: removed, no router needs it`]
   }
 

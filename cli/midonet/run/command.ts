@@ -1,5 +1,6 @@
 /** The command `midonet run`, which runs a container on a network of its own that denies what is not allowed. */
 import type { Command } from 'commander'
+import { reportedElsewhere } from '../../../values/error.ts'
 import { withAgent } from '../agent-command.ts'
 import { CommandError } from '../error.ts'
 import { readInvocation } from './invocation.ts'
@@ -74,11 +75,11 @@ async function run(words: readonly string[], options: RunOptions): Promise<numbe
   await withAgent({}, (client) => client.checkAgent())
   const { name, allowed: entries, ports, services } = invocation
   try {
-    // The rest of the command loads while the agent creates the network.
-    const [started, { runContainer }] = await Promise.all([
-      job.start({ allow, observes, name, entries, ports, hasServices: services.length > 0 }),
-      import('./container.js'),
-    ])
+    const request = { allow, observes, name, entries, ports, hasServices: services.length > 0 }
+    const load = () => import('./container.js')
+    // The rest of the command loads while the agent creates the network. Before, it would delay the request.
+    const started = await job.start(request, () => void load().catch(reportedElsewhere))
+    const { runContainer } = await load()
     return await runContainer(job, started, invocation)
   } finally {
     job.close()

@@ -21,14 +21,17 @@ export class Job {
   readonly #socketPath = agentSocket()
   #server: Server | undefined
 
-  /** Makes the agent create the network. Call `close` also if this fails. @throws CommandError */
-  async start(request: Omit<JobRequest, 'id'>): Promise<StartedJob> {
+  /**
+   * Makes the agent create the network, and calls `onReceived` when the agent has begun. Call `close` also if this
+   * fails. @throws CommandError
+   */
+  async start(request: Omit<JobRequest, 'id'>, onReceived: () => void): Promise<StartedJob> {
     const folder = jobSocketFolder(dirname(this.#socketPath))
     try {
       // A user cannot create the directory, which would hide that the agent is not running.
       statSync(this.#socketPath)
       makeFolder(folder)
-      this.#server = createServer((agent) => this.#read(agent))
+      this.#server = createServer((agent) => this.#read(agent)).once('connection', onReceived)
       await once(this.#server.listen(join(folder, this.id)).unref(), 'listening')
     } catch (error) {
       throw this.#explain(error)
