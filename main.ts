@@ -14,14 +14,7 @@ import { errorMessage } from './values/error.ts'
 async function runAgent(): Promise<void> {
   // The agent's file modes must not depend on the umask of the caller.
   process.umask(0o022)
-  // V8 would grow the young generation to 32 MB, and the old one to four times its content.
-  for (const flag of ['--semi-space-growth-factor=1', '--heap-growing-percent=30'])
-    setFlagsFromString(flag)
-  // Waking other threads costs more than the collection of so small a generation.
-  setFlagsFromString('--no-parallel-scavenge')
-  // The best compiler would spend more time on the code of a container's start than it saves. Node.js 22 has a second.
-  if (Number.parseInt(process.versions.node, 10) >= 22)
-    setFlagsFromString('--invocation-count-for-turbofan=30000')
+  tuneV8()
   const path = process.env.MIDONET_MANAGED_SOCKET
   const earlySocket = path ? await openEarlySocket(path) : undefined
   const { tuneAllocator } = await import('./datapath/linux/allocator.js')
@@ -29,6 +22,21 @@ async function runAgent(): Promise<void> {
   await queueLookups()
   const { runAgent: run } = await import('./agent/run.js')
   await run(earlySocket)
+}
+
+/** The defaults of V8 suit a larger host, and a program that is busy most of the time. */
+function tuneV8(): void {
+  const flags = [
+    // V8 would grow the young generation to 32 MB, and the old one to four times its content.
+    '--semi-space-growth-factor=1',
+    '--heap-growing-percent=30',
+    // Waking other threads costs more than the collection of so small a generation.
+    '--no-parallel-scavenge',
+  ]
+  // Node.js 24 has a third compiler. The simplest then only costs 6 MB, and the best pays only for the hottest code.
+  if (Number.parseInt(process.versions.node, 10) >= 24)
+    flags.push('--no-sparkplug', '--invocation-count-for-turbofan=30000')
+  for (const flag of flags) setFlagsFromString(flag)
 }
 
 /** After a failure, the DNS proxy creates a new link. */

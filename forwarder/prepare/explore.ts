@@ -88,6 +88,12 @@ function kindsOf(isIpv6: boolean, isExternal: boolean): readonly Kind[] {
   ]
 }
 
+/** The kinds that show whether a protocol is open. An ACK can pass alone, to finish a connection. */
+function isProbe({ protocol, detail, opens, fragment }: Kind): boolean {
+  const isAck = protocol === protoTcp && detail === tcpAck
+  return fragment === undefined && (opens || isAck || protocol === protoUdp)
+}
+
 /** The address field of a search that can have any external value. */
 export interface OpenAddress {
   readonly side: Guard['side']
@@ -100,7 +106,7 @@ export type Translate = (key: FlowKey, waypoint: Waypoint) => boolean
 
 /** One search. */
 export class Exploration {
-  readonly predictions: Prediction[] = []
+  readonly #predictions: Prediction[] = []
   /** The bounds that have ended the search early. */
   readonly bounds = new Set<Bound>()
   readonly #topology: VirtualTopology
@@ -116,6 +122,8 @@ export class Exploration {
   #isTracked = false
   /** The protocols of which some packet may pass without being a reply. */
   readonly #opened = new Set<number>()
+  /** The search of the other direction of a pair. */
+  #opposite: Exploration | undefined
   /** The predictions that pass only replies. */
   readonly #replies = new Map<Prediction, Kind>()
 
@@ -131,31 +139,46 @@ export class Exploration {
     this.#open = open
   }
 
-  /** Searches from a key without a protocol, and only its port if it has one. It yields after each kind of packet. */
-  *run(start: FlowKey): Generator<void> {
-    yield* this.#exploreSubnets(start)
-    // Where the agent tracks each connection, as for NAT, a longer search or a shorter list would prepare nothing.
-    const hasFlows = this.predictions.some(
-      ({ key, actions }) => actions !== undefined && ipFrag(key) !== fragLater,
-    )
-    if (this.#isTracked && !hasFlows) this.bounds.clear()
-  }
-
-  /** Returns the predictions, but no flow for the replies to requests that the opposite direction denies. */
-  predictionsBeside(opposite: Exploration | undefined): readonly Prediction[] {
-    if (opposite === undefined || opposite.bounds.size > 0) return this.predictions
-    const isAsked = ({ protocol, fragment }: Kind) =>
-      fragment === fragLater ? opposite.#opened.size > 0 : opposite.#opened.has(protocol)
-    return this.predictions.map((prediction) => {
+  /** The results, without a flow for the replies to requests that the other direction of a pair denies. */
+  get predictions(): readonly Prediction[] {
+    return this.#predictions.map((prediction) => {
       const kind = this.#replies.get(prediction)
-      return kind === undefined || isAsked(kind)
+      return kind === undefined || this.#isAsked(kind)
         ? prediction
         : { ...prediction, actions: undefined }
     })
   }
 
+  /** Finds the open protocols of one direction of a pair. Both directions must do that before either runs. */
+  *probe(start: FlowKey, opposite: Exploration): Generator<void> {
+    yield* this.#exploreKinds(start, isProbe)
+    this.#opposite = opposite
+  }
+
+  /** Searches from a key without a protocol, and only its port if it has one. It yields after each kind of packet. */
+  *run(start: FlowKey): Generator<void> {
+    yield* this.#exploreSubnets(start)
+    // Where the agent tracks each connection, as for NAT, a longer search or a shorter list would prepare nothing.
+    const hasFlows = this.#predictions.some(
+      ({ key, actions }) => actions !== undefined && ipFrag(key) !== fragLater,
+    )
+    if (this.#isTracked && !hasFlows) this.bounds.clear()
+  }
+
+  #opens({ protocol, fragment }: Kind): boolean {
+    if (this.bounds.size > 0) return true
+    return fragment === fragLater ? this.#opened.size > 0 : this.#opened.has(protocol)
+  }
+
+  /** Returns whether a packet may answer a request of the other direction. */
+  #isAsked(kind: Kind): boolean {
+    return this.#opposite === undefined || this.#opposite.#opens(kind)
+  }
+
   *#exploreSubnets(start: FlowKey): Generator<void> {
-    const explored = [yield* this.#exploreKinds(start)]
+    const isLeft = (kind: Kind) =>
+      this.#opposite === undefined || (!isProbe(kind) && (this.#opens(kind) || this.#isAsked(kind)))
+    const explored = [yield* this.#exploreKinds(start, isLeft)]
     const { side, internal } = this.#open ?? {}
     if (side === undefined || internal === undefined) return
     const field = { side, isIpv6: etherType(start) === etherTypeIpv6 }
@@ -169,22 +192,26 @@ export class Exploration {
         if (tried.has(address) || rangeAt(address, internal) !== undefined) continue
         tried.add(address)
         if (explored.some((all) => all.every(decides(address)))) continue
-        if (this.bounds.has('ports') && this.predictions.length >= limits.predictions) return
-        if (explored.length > limits.subnets || this.predictions.length >= limits.predictions)
+        if (this.bounds.has('ports') && this.#predictions.length >= limits.predictions) return
+        if (explored.length > limits.subnets || this.#predictions.length >= limits.predictions)
           return void this.bounds.add('subnets')
         const key = briefCopyOf(start)
         writeGuardedAddress(key, field, address)
-        explored.push(yield* this.#exploreKinds(key))
+        explored.push(yield* this.#exploreKinds(key, isLeft))
       }
   }
 
   /** Returns the predictions that apply to the key's address. */
-  *#exploreKinds(start: FlowKey): Generator<void, readonly GuardedPrediction[]> {
+  *#exploreKinds(
+    start: FlowKey,
+    isWanted: (kind: Kind) => boolean,
+  ): Generator<void, readonly GuardedPrediction[]> {
     this.#current = new Set()
     const hasErrors = (this.#open ?? this.#translate) !== undefined
     for (const kind of kindsOf(etherType(start) === etherTypeIpv6, hasErrors)) {
+      if (!isWanted(kind)) continue
       const key = briefCopyOf(start)
-      const before = this.predictions.length
+      const before = this.#predictions.length
       writeField(key, 'ipProto', kind.protocol)
       writeField(key, 'ipFrag', kind.fragment ?? fragNone)
       const hasPorts = hasGuardedPorts(key)
@@ -193,7 +220,7 @@ export class Exploration {
       if (hasPorts) writeTpDst(key, tpDst(start))
       if (hasPorts && tpDst(start) === 0) this.#explorePorts(key, kind)
       else this.#visit(key, kind)
-      if (this.predictions.length > before) yield
+      if (this.#predictions.length > before) yield
     }
     return [...this.#current]
   }
@@ -267,7 +294,7 @@ export class Exploration {
     }
     this.#covered.push({ key, passes })
     for (const pass of passes)
-      this.predictions.push(isUseful ? pass : { ...pass, actions: undefined })
+      this.#predictions.push(isUseful ? pass : { ...pass, actions: undefined })
     return passes
   }
 

@@ -92,9 +92,13 @@ export class FirstPackets {
       this.predictions.push(predict(this.#topology, key, 'ttl', this.#sim))
       yield
     }
+    for (const [search, key] of this.#searches) {
+      const opposite = this.#opposites.get(search)
+      if (opposite !== undefined) yield* search.probe(key, opposite)
+    }
     for (const [search, key] of this.#searches) yield* search.run(key)
     for (const search of this.#searches.keys()) {
-      this.predictions.push(...search.predictionsBeside(this.#opposites.get(search)))
+      this.predictions.push(...search.predictions)
       for (const bound of search.bounds) this.bounds.add(bound)
     }
   }
