@@ -183,15 +183,19 @@ function messageAt(bytes: Uint8Array, at: number): NetlinkMessage {
   }
 }
 
-/** Decodes all attributes, including unknown ones, and ignores a truncated last attribute. */
-export function decodeAttributes(bytes: Uint8Array): readonly Attribute[] {
+/** Decodes the attributes of some types, by default all, and ignores a truncated last attribute. */
+export function decodeAttributes(
+  bytes: Uint8Array,
+  types?: ReadonlySet<number>,
+): readonly Attribute[] {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   const attributes: Attribute[] = []
   for (let at = 0; at + 4 <= bytes.length; ) {
     const size = view.getUint16(at, true)
     if (size < 4 || at + size > bytes.length) break
     const type = view.getUint16(at + 2, true) & attributeTypeMask
-    attributes.push({ type, payload: bytes.subarray(at + 4, at + size) })
+    if (types?.has(type) !== false)
+      attributes.push({ type, payload: bytes.subarray(at + 4, at + size) })
     at += (size + 3) & ~3
   }
   return attributes

@@ -55,11 +55,13 @@ const ifla = {
   queueLength: 13,
   info: 18,
   stats64: 23,
+  extMask: 29,
   peerNamespace: 37,
   xdp: 43,
   /** IFLA_TARGET_NETNSID: the namespace that a request is about. */
   namespace: 46,
 }
+const skipStats = 8 // RTEXT_FILTER_SKIP_STATS
 const xdpAttached = 2
 const infoKind = 1
 const infoData = 2
@@ -299,7 +301,9 @@ export function decodeTransmitDrops({ payload }: NetlinkMessage): number {
 
 /** Returns all links of the socket's namespace. @throws NetlinkError */
 export function listLinks(socket: NetlinkSocket): readonly Link[] {
-  return socket.dump('list links', message.getLink, linkHeader(0)).map(decodeLink)
+  // The kernel would add up the IPv6 counters of all CPUs for each link.
+  const request = new PayloadWriter().bytes(linkHeader(0)).attributeU32(ifla.extMask, skipStats)
+  return socket.dump('list links', message.getLink, request.finish()).map(decodeLink)
 }
 
 /** Returns the raw link message, for `decodeTransmitDrops`. */
@@ -386,10 +390,20 @@ export function decodeAddress(
   }
 }
 
+/** A link has about forty attributes. */
+const linkAttributes = new Set([
+  ifla.address,
+  ifla.name,
+  ifla.mtu,
+  ifla.link,
+  ifla.info,
+  ifla.peerNamespace,
+])
+
 /** Decodes struct ifinfomsg and its attributes. */
 export function decodeLink({ payload }: NetlinkMessage): Link {
   const view = new DataView(payload.buffer, payload.byteOffset, payload.byteLength)
-  const attributes = decodeAttributes(payload.subarray(16))
+  const attributes = decodeAttributes(payload.subarray(16), linkAttributes)
   const info = findAttribute(attributes, ifla.info)
   const kind =
     info === undefined ? undefined : payloadText(findAttribute(decodeAttributes(info), infoKind))

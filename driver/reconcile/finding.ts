@@ -71,5 +71,8 @@ export interface SandboxState {
   readonly defaultGateway: string | undefined
 }
 
-/** Reads a container's network namespace. @throws LinkError */
-export type ReadSandbox = (path: string) => SandboxState | 'gone' | 'inaccessible'
+/** Reads a container's network namespace, by default without IPv6. @throws LinkError */
+export type ReadSandbox = (
+  path: string,
+  withIpv6?: boolean,
+) => SandboxState | 'gone' | 'inaccessible'

@@ -25,6 +25,7 @@ export async function findSandboxProblems(
         addressesOfEndpoint(endpoint).map((address) => [keyOf(store, endpoint, address), endpoint]),
       ),
   )
+  const hasIpv6 = ({ network }: Endpoint) => store.get('network', network)?.subnets6.length !== 0
   const symptoms: Symptom[] = []
   for (const { id, name: container, config, endpoints } of containers) {
     if (config?.usesKernelStack !== true || !isDue(id)) continue
@@ -34,7 +35,7 @@ export async function findSandboxProblems(
     const path = own.find(({ sandbox }) => sandbox !== undefined)?.sandbox
     let state: ReturnType<ReadSandbox> | undefined
     try {
-      state = path === undefined ? undefined : read(path)
+      state = path === undefined ? undefined : read(path, own.some(hasIpv6))
     } catch (error) {
       const component = `container ${container}`
       symptoms.push({

@@ -23,12 +23,12 @@ class SandboxLinks extends RouteLinks {
 
 /** Returns a function that reads a namespace through `enter`. */
 export function sandboxReader(enter: Sandboxes['enter']): ReadSandbox {
-  return (path) => {
+  return (path, withIpv6 = false) => {
     let links: SandboxLinks | undefined
     try {
       links = enter(path, () => new SandboxLinks())
-      const all = [...links.addresses(), ...links.addresses6()]
-      const routes = [...links.routes(), ...links.routes6()]
+      const all = [...links.addresses(), ...(withIpv6 ? links.addresses6() : [])]
+      const routes = [...links.routes(), ...(withIpv6 ? links.routes6() : [])]
       return {
         interfaces: links.list().map(({ name, mac, up, carrier }) => ({
           mac,
