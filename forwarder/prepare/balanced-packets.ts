@@ -25,6 +25,7 @@ import { summaryOf } from '../../simulator/port/tracked.ts'
 import {
   balancerTag,
   linksTag,
+  listeningTag,
   originTag,
   servingTag,
   type Tag,
@@ -80,7 +81,7 @@ export class BalancedPackets {
       return peer.bridge.ports.some((port) => port.vport !== 0)
     })
     for (const balancer of balancersOf(router)) {
-      tags.push(membersTag(balancer))
+      tags.push(membersTag(balancer), listeningTag(balancer.tag))
       for (const client of this.#outsiders(router, balancer)) {
         this.#addClient(client, balancer)
         if (balancer.ipv6 === undefined) this.#addPublished(client, balancer)
@@ -103,7 +104,6 @@ export class BalancedPackets {
   addWorkload(port: VirtualBridgePort): void {
     for (const own of this.#workloadsOf(port)) {
       const { balancer, link } = own
-      this.#packets.tags.push(membersTag(balancer))
       this.#addClient(own, balancer)
       if (servicesOf(own).length === 0) continue
       const outsiders = this.#outsiders(link.router, balancer)
@@ -189,12 +189,15 @@ export class BalancedPackets {
   #addClient(client: Client, balancer: VirtualBalancer): void {
     const { vport, link } = client
     const tunnels = new Map(this.#paths.map((path) => [ingressOf(path, 0)[0], path]))
+    this.#packets.tags.push(listeningTag(balancer.tag))
     for (const number of balancer.listening.addresses) {
       const vip = { mac: link.mac, address: addressOf(balancer, number) }
       if (linkTo(link.router, balancer.addressOf(number)) === link)
         this.#packets.resolve([vport], client, vip, true)
       this.#packets.send([vport], client, vip, openAt('src', client), untilMember)
-      for (const { zone } of memberLinks(link.router, balancer, balancer.vipsAt(number)))
+      for (const { zone } of tunnels.size === 0
+        ? []
+        : this.#replyLinks(link.router, balancer, number))
         for (const path of tunnels.values()) {
           const to = { ...client, mac: returnMac + zone.tracked }
           const from = { ...vip, mac: returnMac }
@@ -208,6 +211,17 @@ export class BalancedPackets {
             )
         }
     }
+  }
+
+  /** Returns the links behind which a VIP may have members. If there is only one, no client need follow the members. */
+  #replyLinks(
+    router: VirtualRouter,
+    balancer: VirtualBalancer,
+    vip: number,
+  ): Iterable<VirtualRouterPort> {
+    const links = [...router.ports].filter(({ peer }) => peer?.kind === 'bridge')
+    this.#packets.tags.push(links.length === 1 ? linksTag(router.id) : membersTag(balancer))
+    return links.length === 1 ? links : memberLinks(router, balancer, balancer.vipsAt(vip))
   }
 
   /** Adds the passes in which an uplink translates a published port to its VIP. */

@@ -6,7 +6,7 @@ import { etherType, ipDstWord, ipSrcWord } from '../../packet/key-fields.ts'
 import type { VirtualBalancer } from '../device/balancer.ts'
 import type { VirtualRouter } from '../device/device.ts'
 import { numberAt } from '../state/tuple.ts'
-import { servingTag } from '../table/tag.ts'
+import { type AnyAddress, listeningTag, servingTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
 type Side = 'src' | 'dst'
@@ -22,12 +22,28 @@ export function balancersOf({ balancer, balancer6 }: VirtualRouter): readonly Vi
   return [balancer, balancer6].filter((family) => family !== undefined)
 }
 
+/** Returns whether an address of either family belongs to a VIP of the router. */
+export function isVipOf(
+  sim: Simulation,
+  { balancer, balancer6 }: VirtualRouter,
+  address: AnyAddress,
+): boolean {
+  if (typeof address !== 'number') return balancer6?.ipv6?.listening.has(address) === true
+  if (balancer !== undefined) sim.tag(listeningTag(balancer.tag, address, 32))
+  return balancer?.listens(address) === true
+}
+
 /** Returns an address of the packet if it belongs to a VIP. */
 export function vipAddressOf(
   sim: Simulation,
   balancer: VirtualBalancer,
   side: Side = 'dst',
 ): number | undefined {
+  if (balancer.ipv6 === undefined) {
+    const address = word(sim.work, side === 'src' ? ipSrcWord : ipDstWord)
+    const bits = sim.guard?.[side] === undefined ? balancer.listening.bitsFor(address) : 0
+    sim.tag(listeningTag(balancer.tag, address, bits))
+  }
   return addressAmong(sim, balancer, 'listening', side)
 }
 

@@ -23,7 +23,7 @@ import { hasState, ownerOf, recirculate, renew } from '../recirculate.ts'
 import { fitsTunnel } from '../router/link-mtu.ts'
 import type { BalancerStep, Waypoint } from '../state/waypoints.ts'
 import { ctZoneOf } from '../state/zones.ts'
-import { originTag } from '../table/tag.ts'
+import { listeningTag, originTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIcmpError } from '../walk/walk.ts'
 import { memberAddressOf, vipAddressOf } from './addresses.ts'
@@ -169,7 +169,10 @@ function admit(
   waypoint: Waypoint,
 ): BalanceOutcome {
   const vip = balancer.vips.find(({ id }) => id === waypoint.vip)
-  if (vip === undefined) return drop(sim, 'vip-deleted')
+  if (vip === undefined) {
+    sim.tag(listeningTag(balancer.tag))
+    return drop(sim, 'vip-deleted')
+  }
   if (vipAddressOf(sim, balancer) !== undefined) {
     sim.tag(vip.poolTag)
     return vip.available.length === 0 ? rejectFor(sim, vip) : drop(sim, 'ct-invalid')

@@ -1,7 +1,8 @@
 /**
  * Compilation of load balancers. Each kind of change invalidates different flows:
  *
- *  addresses or ports of VIPs               the tags of the router's ports: all flows through the router
+ *  a further IPv4 VIP on none of its links  the tags of the prefixes around that address
+ *  other addresses or ports of VIPs         the tags of the router's ports: all flows through the router
  *  addresses or ports of members            the tags of the prefixes around that address
  *  whether a member keeps its connections   the member's tag: its established connections
  *  a member's share of new connections      the pool's tag: the selection for new connections
@@ -21,6 +22,7 @@ import type {
 } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import { valueAt } from '../../values/lookup.ts'
+import { sharesLink } from '../device/address.ts'
 import {
   anyPort,
   type Service,
@@ -34,6 +36,7 @@ import type { AddressBook } from '../state/address-book.ts'
 import {
   type AnyAddress,
   balancerTag,
+  listeningTag,
   poolTag,
   serverTag,
   servingTag,
@@ -211,8 +214,9 @@ export class Balancers {
       if (before === undefined && after === undefined) continue
       router[field] = after
       if (hasLostService(before, after)) this.reduced.add(router)
-      if (shapeOf(before) !== shapeOf(after)) invalidateBalancer(router, tags)
-      else if (before !== undefined && after !== undefined) pushMoved(before, after, tags)
+      if (before === undefined || after === undefined || !pushAdded(router, before, after, tags))
+        invalidateBalancer(router, tags)
+      else pushMoved(before, after, tags)
       pushChanged(before, after, tags)
       if (isV6) this.#replaceNumbers(before, after)
     }
@@ -307,8 +311,8 @@ function compileMember(member: PoolMember, pool: BalancerPool, book: AddressBook
 }
 
 /** Returns a fingerprint of the settings that determine which packets are balanced. */
-function shapeOf(balancer: VirtualBalancer | undefined): string {
-  const vips = balancer?.vips.map(({ id, address, port, protocol, poolTag, pool }) => [
+function shapeOf(all: readonly VirtualVip[]): string {
+  const vips = all.map(({ id, address, port, protocol, poolTag, pool }) => [
     id,
     address,
     port,
@@ -316,7 +320,26 @@ function shapeOf(balancer: VirtualBalancer | undefined): string {
     poolTag,
     pool,
   ])
-  return JSON.stringify(vips ?? null)
+  return JSON.stringify(vips)
+}
+
+/** Pushes the tags for the new addresses of VIPs. Returns false if the VIPs have changed in any other way. */
+function pushAdded(
+  router: VirtualRouter,
+  before: VirtualBalancer,
+  after: VirtualBalancer,
+  tags: Tag[],
+): boolean {
+  const kept = after.vips.filter(({ address }) => before.listens(address))
+  if (shapeOf(kept) !== shapeOf(before.vips)) return false
+  const added = after.listening.addresses.filter((address) => !before.listens(address))
+  if (kept.length === after.vips.length) return true
+  // Address resolution depends on the VIPs of a link.
+  const isOnLink = (address: number) => [...router.ports].some((port) => sharesLink(port, address))
+  if (after.ipv6 !== undefined || kept.length === 0 || added.some(isOnLink)) return false
+  for (const address of added)
+    for (let bits = 0; bits <= 32; bits++) tags.push(listeningTag(after.tag, address, bits))
+  return true
 }
 
 /** Returns a fingerprint of the services at each address. */

@@ -1,8 +1,7 @@
 /** Queries on the addresses of a router port. */
 import { type Cidr, contains } from '../../packet/address.ts'
 import { commonBits, equalWords6, type Words6 } from '../../packet/address6.ts'
-import type { AnyAddress } from '../table/tag.ts'
-import type { PortAddress6, VirtualRouter, VirtualRouterPort } from './device.ts'
+import type { PortAddress6, VirtualRouterPort } from './device.ts'
 
 /** Returns whether the port has an IPv4 address. */
 export function hasAddress(port: VirtualRouterPort, address: number): boolean {
@@ -42,10 +41,4 @@ export function sourceFor6({ ipv6 }: VirtualRouterPort, words: Words6): PortAddr
 
 function isIn({ words, prefixLength }: PortAddress6, other: Words6): boolean {
   return commonBits(words, 0, other) >= prefixLength
-}
-
-/** Returns whether an address of either family belongs to a VIP of the router. */
-export function isVipOf({ balancer, balancer6 }: VirtualRouter, address: AnyAddress): boolean {
-  if (typeof address === 'number') return balancer?.listens(address) === true
-  return balancer6?.ipv6?.listening.has(address) === true
 }

@@ -37,8 +37,8 @@ import {
   tpDst,
 } from '../../packet/key-fields.ts'
 import { isIngressChain } from '../../topology/policy/ids.ts'
+import { isVipOf } from '../balancer/addresses.ts'
 import { isProxiedWithoutLearning } from '../bridge/bridge.ts'
-import { isVipOf } from '../device/address.ts'
 import type { VirtualBridge, VirtualBridgePort } from '../device/device.ts'
 import type { Sources } from '../device/workload.ts'
 import type { DropReason } from '../explain/reason.ts'
@@ -187,7 +187,7 @@ function isRoutedToIngressList(sim: Simulation, bridge: VirtualBridge): boolean 
       const address = etherType(work) === etherTypeIpv6 ? addressAt(work, ipDstWord) : ipDst(work)
       sim.seeIpDst(typeof address === 'number' ? 32 : 128)
       sim.tag(tag)
-      if (isVipOf(router, address)) return true
+      if (isVipOf(sim, router, address)) return true
       const owner = ownerOfAddress(sim, peer.bridge, address)
       if (owner !== undefined) sim.tag(owner.tag)
       if (owner?.outbound?.observes === false && isIngressChain(owner.outbound.id)) return true
@@ -233,7 +233,7 @@ function isServiceAddress(sim: Simulation, bridge: VirtualBridge, address: AnyAd
   sim.tag(linksTag(bridge.id))
   for (const { tag, router } of bridge.routerPorts) {
     sim.tag(tag)
-    if (isVipOf(router, address)) return true
+    if (isVipOf(sim, router, address)) return true
   }
   return false
 }

@@ -10,7 +10,8 @@ import type { NeighborMessage } from '../../packet/build6.ts'
 import { protoIcmpv6 } from '../../packet/extract.ts'
 import { fragNone } from '../../packet/flow-key.ts'
 import { icmpType, ipFrag, ipProto, ipTtl, tpDst, tpSrc } from '../../packet/key-fields.ts'
-import { hasAddress6, isVipOf, sharesLink6 } from '../device/address.ts'
+import { isVipOf } from '../balancer/addresses.ts'
+import { hasAddress6, sharesLink6 } from '../device/address.ts'
 import type { VirtualRouterPort } from '../device/device.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
@@ -64,7 +65,7 @@ function replyToSolicitation(
   { src, target, linkMac }: NeighborMessage,
 ): undefined {
   const wanted = wordsOf6(target)
-  const isVip = isVipOf(ingress.router, wanted) && sharesLink6(ingress, wanted)
+  const isVip = isVipOf(sim, ingress.router, wanted) && sharesLink6(ingress, wanted)
   if (!hasAddress6(ingress, wanted) && !isVip) return sim.drop('nd-other-target')
   const sender = wordsOf6(src)
   // The unspecified source address indicates duplicate address detection.

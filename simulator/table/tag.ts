@@ -41,6 +41,11 @@ export function servingTag(balancer: Tag, address: AnyAddress, bits: number): Ta
   )
 }
 
+/** Returns the tag of a balancer's IPv4 VIPs within a prefix. Without one, it stands for all. */
+export function listeningTag(balancer: Tag, address = 0, bits = 0): Tag {
+  return hashOf(balancer, leading(address, bits), bits, 1)
+}
+
 function leading(word: number, bits: number): number {
   return bits <= 0 ? 0 : word >>> (32 - Math.min(bits, 32))
 }

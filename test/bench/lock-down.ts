@@ -2,7 +2,7 @@
 import { ComposeFolder, installCommands } from '../lab/docker/compose-folder.ts'
 import { Engine, image } from '../lab/engine.ts'
 import { median } from './docker.ts'
-import { costRow, withShippedNode } from './footprint.ts'
+import { costRow } from './footprint.ts'
 import type { Row } from './row.ts'
 
 const limits = { services: 50, rounds: 3, goalMs: 2_000 } as const
@@ -21,14 +21,12 @@ echo $(($(date +%s%N) - start)) >>/run/apps/big/times; exit $code\n`
 
 const service = { image, command: 'httpd -f -h /www', stop_signal: 'SIGKILL' }
 
-export function benchLockDown(): Promise<readonly Row[]> {
-  return withShippedNode(async () => {
-    const usual = await timeCommands(limits.services / 10)
-    return [...(await timeCommands(limits.services))].flatMap(([name, ms]) => [
-      costRow(`lock-down-${name}`, 'ms', ms, limits.goalMs),
-      { ...costRow(`growth-${name}`, 'ms', ms, 10), peer: usual.get(name) ?? null },
-    ])
-  })
+export async function benchLockDown(): Promise<readonly Row[]> {
+  const usual = await timeCommands(limits.services / 10)
+  return [...(await timeCommands(limits.services))].flatMap(([name, ms]) => [
+    costRow(`lock-down-${name}`, 'ms', ms, limits.goalMs),
+    { ...costRow(`growth-${name}`, 'ms', ms, 10), peer: usual.get(name) ?? null },
+  ])
 }
 
 /** Returns the median time of each command. */

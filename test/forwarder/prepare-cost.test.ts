@@ -4,8 +4,9 @@ import { limits } from '../../forwarder/prepare/joining-ports.ts'
 import type { Policy } from '../../topology/policy/list.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
-import { endpointAt, type Plan, Site } from '../isolation/site.ts'
-import { Talk } from '../isolation/talk.ts'
+import { ip, udp } from '../isolation/frames.ts'
+import { endpointAt, outside, type Plan, Site } from '../isolation/site.ts'
+import { far, frameOf, Talk } from '../isolation/talk.ts'
 
 const [a, b] = [endpointAt(1, 10), endpointAt(1, 20)]
 const closed: Policy = { ingress: [], egress: [] }
@@ -94,3 +95,54 @@ test('the flows of a port that is unbound get no successors', async (t) => {
   await site.change(({ draft }) => draft.delete('binding', b.id))
   t.like(prepare(site), { installed })
 })
+
+function putMember({ draft }: Plan, pool: string, { id, ip: address }: typeof a): void {
+  draft.put('poolMember', { id, pool, address, port: 0, weight: 1, adminUp: true })
+}
+
+function putVip(plan: Plan, number: number): void {
+  const [id, loadBalancer, adminUp] = [`v${number}`, 'balancer', true]
+  plan.draft.put('loadBalancer', { id: loadBalancer, router: 'shared', adminUp })
+  plan.draft.put('balancerPool', { id, loadBalancer, adminUp })
+  plan.draft.put('vip', {
+    ...{ id, loadBalancer, pool: id, address: `198.19.0.${number}`, protocol: 'udp' },
+    ...{ port: 0, persistence: 'none', adminUp },
+  })
+  putMember(plan, id, endpointAt(1, 10 + number))
+}
+
+/** Returns a site with 20 containers, of which the first eight are the members of one VIP each. */
+function openWithVips(guard = true): Promise<Site> {
+  const write = (plan: Plan) => {
+    plan.network(1)
+    plan.uplink()
+    for (let at = 10; at < 30; at++) plan.container(endpointAt(1, at))
+    for (let number = 1; number <= 8; number++) putVip(plan, number)
+  }
+  return Site.open(write, memoryWorld(new MemoryDatapath({ guard })))
+}
+
+test('a new member or VIP replaces only a part of the flows of its router', async (t) => {
+  const site = await openWithVips()
+  const shareOf = async (write: (plan: Plan) => void) => {
+    const { flows, installed } = prepare(site)
+    await site.change(write)
+    return (prepare(site).installed - installed) / flows
+  }
+  const member = await shareOf((plan) => putMember(plan, 'v1', endpointAt(1, 25)))
+  const vip = await shareOf((plan) => putVip(plan, 9))
+  t.true(member < 0.6 && vip < 0.75, `${member} and ${vip}`)
+})
+
+for (const guard of [true, false])
+  test(`a new VIP takes its address out of the existing flows, ${guard ? 'with' : 'without'} guards`, async (t) => {
+    const site = await openWithVips(guard)
+    for (const number of [9, 15]) {
+      const address = `198.19.0.${number}`
+      const frame = frameOf(a, far(address), ip(a.ip, address, 17, udp(40_000, 53)))
+      t.like(site.inject(a, frame), [{ name: outside.id }])
+      await site.change((plan) => putVip(plan, number))
+      const delivered = guard ? site.injectWithoutAgent(a, frame) : site.inject(a, frame)
+      t.like(delivered, [{ name: endpointAt(1, 10 + number).id }])
+    }
+  })
