@@ -30,7 +30,7 @@ export interface ReadinessDependencies {
   readonly state: Pick<DriverState, 'store' | 'host' | 'links'>
   readonly docker: Pick<
     DockerMirror,
-    'containers' | 'conditions' | 'events' | 'updates' | 'listWithin'
+    'containers' | 'conditions' | 'events' | 'updates' | 'listAfterEvent'
   >
   readonly records: Pick<ContainerRecords, 'get' | 'ofEndpoint'>
 }
@@ -69,7 +69,7 @@ export class Readiness {
       .filter((endpoint) => marked(state.store, 'poolMember', servedMark(endpoint)).length > 0)
     if (served.length === 0) return false
     const signal = Number(attributes?.signal)
-    if (action !== 'kill') docker.listWithin(0)
+    if (action !== 'kill') docker.listAfterEvent()
     else if (signal === constants.signals.SIGKILL || signal === stopSignalOf(container)) {
       for (const endpoint of served) this.#drain(endpoint)
       return true

@@ -231,6 +231,12 @@ export class DockerMirror {
     this.#containersLoop.within(ms)
   }
 
+  /** Lists the containers at once, and again later: Docker announces a pause before its list shows it. */
+  listAfterEvent(): void {
+    this.#doubtFor(limits.confirmMs)
+    this.#containersLoop.within(0)
+  }
+
   /**
    * Updates the networks and their names. Callers share a listing, which inspects only the networks that events have
    * named. Resolves after at most `waitMs`, and never rejects.

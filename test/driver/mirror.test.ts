@@ -149,3 +149,14 @@ test("the events of other drivers' containers share a listing each second, but o
   t.is(await startOn('other', dockerId(30), { 'org.midonet.egress': 'none' }), 1)
   t.is(await startOn(network, dockerId(31)), 1)
 })
+
+test('a listing that overtakes the pause that caused it is repeated', async (t) => {
+  const { docker, fake, clock, listWith } = await start(t)
+  await listWith()
+  await clock.advance(5_000)
+  docker.listAfterEvent()
+  await clock.advance(100)
+  fake.containers = fake.containers.map((listed) => ({ ...listed, unready: 'paused' }))
+  await clock.advance(1_000)
+  t.is(docker.containers?.[0]?.unready, 'paused')
+})
