@@ -144,3 +144,8 @@ export function isRoutableUnicast(address: string): boolean {
 export function withPort(address: string, port: number | string): string {
   return isIpv6(address) ? `[${address}]:${port}` : `${address}:${port}`
 }
+
+/** Returns whether a canonical address belongs to the loopback interface. */
+export function isLoopback(address: string): boolean {
+  return address === '::1' || isWithin(address, '127.0.0.0/8')
+}

@@ -25,6 +25,7 @@ import {
   withUnopened,
 } from './dns-name.ts'
 import { follow } from './follow.ts'
+import { findListener } from './listener.ts'
 import { bypassNotes, choiceNotes, memberNotes, nameNotes } from './notes.ts'
 import {
   type AtHost,
@@ -93,6 +94,8 @@ export async function traceBetween(
     ...memberNotes(dependencies, path, names),
     ...remarks,
   ]
+  const needsListener = result === 'reachable' && packet.dstPort !== 0
+  const listener = needsListener ? findListener(dependencies, packet.protocol, paths) : undefined
   const text = [
     verdict,
     ...notes,
@@ -101,11 +104,11 @@ export async function traceBetween(
       at === 0 ? `request: ${packetText(shown)}` : 'reply:',
       ...steps.map((step) => `  ${step}`),
     ]),
-    ...(result === 'reachable' && packet.dstPort !== 0
+    ...(needsListener
       ? ['', 'Only the network was checked. A process must also listen on the port.']
       : []),
   ].join('\n')
-  return { ...trips.at(-1), ways, verdict, result, notes, typedVerdict, entries, text }
+  return { ...trips.at(-1), ways, verdict, result, notes, listener, typedVerdict, entries, text }
 }
 
 /** Returns a sentence if the request, its reply, or the lookup of its name passes only because of observe mode. */
@@ -190,7 +193,9 @@ function withLookup(
 ): PathView['ways'] {
   if (dnsName === undefined) return ways
   const { name, isAssumed, client } = dnsName
-  const egress = policyInForce(reader, reader.get('endpoint', client))?.egress ?? []
+  const endpoint = reader.get('endpoint', client)
+  const egress = policyInForce(reader, endpoint)?.egress ?? []
+  const resolver = endpoint?.usesDnsProxy ? 'DNS proxy' : 'DNS'
   const step =
     before.failure?.code === 'request-denied' && before.failure.cause.code === 'policy'
       ? `the lookup of ${name} is denied: no entry matches in ${quoteList(egress)}`
@@ -198,7 +203,7 @@ function withLookup(
         ? `no lookup of ${name} is known, so the trace assumes the public address ${packet.dst}`
         : `the container has resolved ${name} to ${packet.dst}`
   return ways.map((way, at) =>
-    at === 0 ? { ...way, steps: [`DNS proxy: ${step}`, ...way.steps] } : way,
+    at === 0 ? { ...way, steps: [`${resolver}: ${step}`, ...way.steps] } : way,
   )
 }
 

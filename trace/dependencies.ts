@@ -5,6 +5,7 @@ import type { Link, RouteDecision, RouteQuery } from '../datapath/link.ts'
 import { lookUpRoute } from '../datapath/linux/route-lookup.ts'
 import { openLinks } from '../datapath/linux/rtnetlink.ts'
 import { interfaceIndex, SystemCallError } from '../datapath/linux/syscall.ts'
+import { readContainerSockets, type Socket } from '../driver/socket-table.ts'
 import type { RoundTrip, RoundTripSettings } from '../forwarder/observe/round-trip.ts'
 import { GatewayError } from '../gateway/error.ts'
 import { kernelSettings, runCommand } from '../gateway/host/exec.ts'
@@ -41,6 +42,8 @@ export interface TraceDependencies {
   readonly hosts?: HostChecks
   /** Returns undefined if the container's network namespace is on another host or is not accessible. */
   containerRoute(endpoint: Endpoint, query: ContainerQuery): ContainerRoute | undefined
+  /** Returns undefined if the container's network namespace is on another host or is not accessible. */
+  sockets?(endpoint: Endpoint, protocol: 'tcp' | 'udp'): readonly Socket[] | undefined
   /** Returns undefined if no other firewall affects the traffic. */
   firewall(
     traffic: HostTraffic,
@@ -64,6 +67,10 @@ export function kernelDependencies(core: TraceCore): TraceDependencies {
     roundTrip: (...args) => forwarding.call('traceRoundTrip', ...args),
     host,
     containerRoute: (endpoint, query) => routeInContainer(core, endpoint, query),
+    sockets(endpoint, protocol) {
+      const namespace = endpoint.host === hostId ? namespaceOf(endpoint) : undefined
+      return namespace ? readContainerSockets(core.sandboxes, namespace, protocol) : undefined
+    },
     async firewall(traffic, packet) {
       if (gateway.hasFailed)
         return { kind: 'unknown', reason: "MidoNet's rules may be outdated; see midonet status" }

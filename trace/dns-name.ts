@@ -4,7 +4,9 @@
  */
 
 import { coversService, findUnopened, listNetworkOf } from '../policy/decision.ts'
-import type { Endpoint } from '../topology/model.ts'
+import { type PortRange, portRanges } from '../text/port-list.ts'
+import { lengthOf } from '../topology/cidr.ts'
+import type { Endpoint, Rule } from '../topology/model.ts'
 import { dnsPort } from '../topology/policy/dns-proxy.ts'
 import { EntryError, type Peer, type PolicyEntry, parseEntry } from '../topology/policy/entry.ts'
 import { dnsGroupId } from '../topology/policy/ids.ts'
@@ -16,7 +18,9 @@ import {
   isEnforced,
 } from '../topology/policy/list.ts'
 import { mayOpen, patternsFor, resolvesAnyName } from '../topology/policy/names.ts'
+import { byName, referrers } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
+import { type DenyReason, protocolName } from './deny-reason.ts'
 import type { TraceDependencies } from './dependencies.ts'
 import { type AtPort, denied, emptyPath, type Path, withUnchecked } from './path.ts'
 
@@ -64,12 +68,48 @@ export function assumeLookup(
 /** Keeps only those conclusions about an assumed address that do not depend on the address. */
 export function withAssumedAddress(reader: Reader, start: AtPort, name: string, path: Path): Path {
   const cause = path.failure?.code === 'request-denied' ? path.failure.cause : undefined
-  const isCertain =
-    cause?.code === 'policy'
-      ? !mayMatchByAddress(reader, start)
-      : cause?.code === 'other' && cause.reason === 'internal-network'
-  if (isCertain) return path
-  return withUnchecked({ ...path, failure: undefined }, { code: 'name-unresolved', name })
+  if (cause !== undefined && holdsForAnyAddress(reader, start, cause)) return path
+  const otherwise = cause?.code === 'security-group' || cause?.code === 'rule' ? cause : undefined
+  const part = { code: 'name-unresolved', name, ...(otherwise && { otherwise }) } as const
+  return withUnchecked({ ...path, failure: undefined }, part)
+}
+
+function holdsForAnyAddress(reader: Reader, start: AtPort, cause: DenyReason): boolean {
+  if (cause.code === 'policy') return !mayMatchByAddress(reader, start)
+  if (cause.code === 'other') return cause.reason === 'internal-network'
+  const rules = outboundRulesOf(reader, start.port)
+  const isByGroup =
+    cause.code === 'rule'
+      ? rules.some(({ id }) => id === cause.rule)
+      : cause.code === 'security-group' && cause.direction === 'outbound'
+  return isByGroup && !rules.some((rule) => mayMatchDestination(rule, start.packet))
+}
+
+/** Returns the outbound rules of a container's security groups, and those of the chains to which they jump. */
+function outboundRulesOf(reader: Reader, port: string): readonly Rule[] {
+  const { securityGroups = [] } = reader.get('endpoint', port) ?? {}
+  const chains = new Set(
+    securityGroups.flatMap((group) => byName(reader, 'chain', `${group}-out`)?.id ?? []),
+  )
+  const rules: Rule[] = []
+  for (const chain of chains)
+    for (const rule of referrers(reader, 'rule', 'chain', chain)) {
+      if (rule.chain !== chain) continue
+      rules.push(rule)
+      if (rule.action.kind === 'jump') chains.add(rule.action.chain)
+    }
+  return rules
+}
+
+function mayMatchDestination({ condition = {} }: Rule, packet: AtPort['packet']): boolean {
+  const { dst, dstGroup, protocol, dstPorts, invert } = condition
+  if (dstGroup === undefined && (dst === undefined || lengthOf(dst.is) === 0)) return false
+  if (invert || protocol?.not || dstPorts?.not) return true
+  const hasPort = ({ first, last }: PortRange) => first <= packet.dstPort && packet.dstPort <= last
+  return (
+    (protocol === undefined || protocolName(protocol.is).startsWith(packet.protocol)) &&
+    (dstPorts === undefined || portRanges(dstPorts.is).some(hasPort))
+  )
 }
 
 /** Withdraws a denial by the egress list of a remote container, because only its host knows its lookups. */

@@ -172,7 +172,7 @@ export function unknownName(
   const remedy =
     dnsNameOf(name) === undefined
       ? 'midonet ps lists the containers'
-      : 'a DNS name is valid only as the destination of a container that uses the DNS proxy, so specify its address'
+      : 'a DNS name is valid only as the destination of a container on a MidoNet network, so specify its address'
   const hint = suggestion === undefined ? remedy : `did you mean ${suggestion}?`
   return new TracePacketError(
     `no running container, service, port or address is named ${name}; ${hint}`,

@@ -74,7 +74,7 @@ export interface PacketEnd {
 }
 
 interface TracedPacket {
-  /** `icmp`, `tcp` or `udp`. ICMP is traced as an echo request. */
+  /** A result of `protocolName`. ICMP is traced as an echo request. */
   readonly protocol: string
   readonly src: PacketEnd
   readonly dst: PacketEnd
@@ -103,15 +103,20 @@ export function tracePacketOf(
   }
   const eth = `eth(src=${srcMac},dst=${dstMac})`
   const ends = `src=${src.address},dst=${dst.address}`
-  const ports = `${protocol}(src=${src.port},dst=${dst.port})`
-  if (isIpv6) {
-    const number = protocol === 'icmp' ? protoIcmpv6 : protocols[protocol]
-    const l4 = protocol === 'icmp' ? 'icmpv6(type=128,code=0)' : ports
-    return `${eth},eth_type(0x86dd),ipv6(${ends},proto=${number},tclass=0,hlimit=64,frag=no),${l4}`
-  }
-  const l4 = protocol === 'icmp' ? 'icmp(type=8,code=0)' : ports
-  const ip = `${ends},proto=${protocols[protocol]},tos=0,ttl=64,frag=no`
-  return `${eth},eth_type(0x0800),ipv4(${ip}),${l4}`
+  const isIcmp = protocol.startsWith('icmp')
+  const number = isIcmp && isIpv6 ? protoIcmpv6 : protocolNumberOf(protocol)
+  const echo = isIpv6 ? ',icmpv6(type=128,code=0)' : ',icmp(type=8,code=0)'
+  const ports = protocol in protocols ? `,${protocol}(src=${src.port},dst=${dst.port})` : ''
+  const ip = isIpv6
+    ? `eth_type(0x86dd),ipv6(${ends},proto=${number},tclass=0,hlimit=64,frag=no)`
+    : `eth_type(0x0800),ipv4(${ends},proto=${number},tos=0,ttl=64,frag=no)`
+  return `${eth},${ip}${isIcmp ? echo : ports}`
+}
+
+function protocolNumberOf(protocol: string): number {
+  const number = protocols[protocol] ?? Number(/^protocol (\d+)$/.exec(protocol)?.[1])
+  if (number <= 255) return number
+  throw new TracePacketError(`${protocol} is not an IP protocol`)
 }
 
 /** The MAC addresses of a packet, as far as they are known, and whether the port's link has a router. */

@@ -34,7 +34,7 @@ export type Unchecked =
   | { readonly code: 'container-routes' | 'other-receiver'; readonly port: string }
   | { readonly code: 'unresolved'; readonly address: string }
   /** The addresses of a DNS name are unknown, or only another host knows the lookups of the container at `port`. */
-  | { readonly code: 'name-unresolved'; readonly name: string }
+  | { readonly code: 'name-unresolved'; readonly name: string; readonly otherwise?: DenyReason }
   | { readonly code: 'remote-lookups'; readonly port: string }
 
 /** The failure of a connection. */

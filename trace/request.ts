@@ -9,11 +9,11 @@ import { type DesiredPortMapping, desiredState } from '../gateway/host/desired.t
 import { proxyTarget } from '../gateway/host/proxy-target.ts'
 import type { HostPacket } from '../gateway/host/trace.ts'
 import type { Lookups } from '../policy/dns/lookups.ts'
-import { addressOf, canonicalAddress, isIpv6, isWithin, parseAddress } from '../topology/cidr.ts'
+import { addressOf, canonicalAddress, isIpv6, isLoopback, parseAddress } from '../topology/cidr.ts'
 import { addressesOfEndpoint } from '../topology/endpoint.ts'
 import type { Endpoint, Host } from '../topology/model.ts'
 import { isServed, judgeProxied } from '../topology/port-proxy.ts'
-import { everyAddress, loopback6, scopeOf } from '../topology/published.ts'
+import { everyAddress, scopeOf } from '../topology/published.ts'
 import { siblingsOf } from '../topology/referrers.ts'
 import type { Reader } from '../topology/store/store.ts'
 import { findProxyReason } from './deny-reason.ts'
@@ -126,7 +126,8 @@ function judgeName(
   const client = start?.kind === 'port' ? start.port : port
   const endpoint = dnsName.isAssumed ? reader.get('endpoint', client) : undefined
   // If the container's routes are unknown, it may send the query through another network, without this list.
-  const isKnown = endpoint && (start?.kind === 'port' || siblingsOf(reader, endpoint).length === 0)
+  const isKnown =
+    endpoint?.usesDnsProxy && (start?.kind === 'port' || siblingsOf(reader, endpoint).length === 0)
   const before = isKnown ? denyLookup(reader, endpoint, dnsName.name) : undefined
   return { dnsName: { ...dnsName, client }, ...(before && { start: undefined, before }) }
 }
@@ -140,8 +141,7 @@ function findDnsName(
 ): Party | undefined {
   const name = dnsNameOf(text)
   const clients = source.ends.flatMap(({ port = '' }) => reader.get('endpoint', port) ?? [])
-  if (name === undefined || !clients.some((client) => client.usesDnsProxy === true))
-    return undefined
+  if (name === undefined || clients.length === 0) return undefined
   // Each replica has its own lookups, and the trace may start at any of them.
   const isOneContainer = new Set(clients.map(({ id }) => names.get(id))).size === 1
   const addresses = (isOneContainer ? clients : [])
@@ -452,10 +452,6 @@ function startAtProxy(
   if (isFromHost) return start
   const reason = "the client connects to the agent's proxy, through the IPv6 input chain"
   return { ...start, before: withUnchecked(start.before, { code: 'firewall', reason }) }
-}
-
-function isLoopback(address: string): boolean {
-  return address === loopback6 || isWithin(address, '127.0.0.0/8')
 }
 
 /** Returns a sentence that explains how to trace from outside to a container. */

@@ -220,8 +220,11 @@ export function uncheckedText(part: Unchecked, names: Names): string {
       return `the routes of ${name(part.port)} are not readable here; run the trace on its host`
     case 'other-receiver':
       return `the request is delivered to ${name(part.port)} instead`
-    case 'name-unresolved':
-      return `the addresses of ${part.name} are not known on this host, so the rules for them were not checked`
+    case 'name-unresolved': {
+      const text = `the addresses of ${part.name} are not known on this host, so the rules for them were not checked`
+      if (part.otherwise === undefined) return text
+      return `${text}; an address that no rule names is denied: ${denyReasonText(part.otherwise, names)}`
+    }
     case 'remote-lookups':
       return `the DNS lookups of ${name(part.port)} are not known here; run the trace on its host`
     case 'unresolved':

@@ -4,14 +4,13 @@
  */
 import { LRUCache } from 'lru-cache'
 import type { Sandboxes } from '../driver/sandboxes.ts'
-import { readIfExists } from '../files/file.ts'
+import { readContainerSockets } from '../driver/socket-table.ts'
 import type { SentMulticast, TrafficReport } from '../forwarder/observe/report.ts'
 import type { RecentContainers } from '../policy/recent.ts'
 import type { Scope } from '../runtime/scope.ts'
 import type { Source } from '../runtime/trigger.ts'
 import type { Endpoint } from '../topology/model.ts'
 import { referrers } from '../topology/referrers.ts'
-import { hasCode } from '../values/error.ts'
 import type { Multicast, TrafficEvents } from './connection.ts'
 
 const limits = {
@@ -37,7 +36,8 @@ export function followMulticasts(
   const portsOf = new LRUCache<string, ReadonlySet<number>>({
     max: limits.containers,
     ttl: limits.socketsMs,
-    memoMethod: (sandbox) => readUdpPorts(sandboxes, sandbox),
+    memoMethod: (sandbox) =>
+      new Set(readContainerSockets(sandboxes, sandbox, 'udp')?.map(({ port }) => port)),
   })
   const bridgeOf = (endpoint: Endpoint | undefined) =>
     recent.network(endpoint?.network ?? '')?.bridge
@@ -68,20 +68,4 @@ export function followMulticasts(
     resync: () =>
       emit({ connections: [], gaps: [{ port: '', of: 'sent', reason: 'agent-failed' }] }),
   })
-}
-
-/** Returns the local ports of the UDP sockets of a container. One that has just ended has none. */
-function readUdpPorts(sandboxes: Pick<Sandboxes, 'enter'>, sandbox: string): ReadonlySet<number> {
-  const read = () => ['udp', 'udp6'].map((name) => readIfExists(`/proc/thread-self/net/${name}`))
-  try {
-    const sockets = sandboxes
-      .enter(sandbox, read)
-      .join('\n')
-      .matchAll(/^ *\d+: [0-9A-F]+:([0-9A-F]{4}) /gm)
-    return new Set(Array.from(sockets, ([, port = '']) => Number.parseInt(port, 16)))
-  } catch (error) {
-    // Docker unmounts the namespace before it removes the file.
-    if (hasCode(error, 'ENOENT') || hasCode(error, 'EINVAL')) return new Set()
-    throw error
-  }
 }

@@ -1,16 +1,15 @@
 /** The entries of a job that protect less than they seem to, or that cannot work. */
-import { readFile } from 'node:fs/promises'
+import { readHostListeners } from '../../driver/socket-table.ts'
 import { andMore } from '../../problems/catalog.ts'
-import { addressOf, isWithin } from '../../topology/cidr.ts'
+import { addressOf, isLoopback } from '../../topology/cidr.ts'
 import { describeLoopback, formatEntry, type PolicyEntry } from '../../topology/policy/entry.ts'
-import { hasCode } from '../../values/error.ts'
 
 const shownMax = 3
 
 /** Returns the warnings for a job's entries. */
 export async function findWarnings(entries: readonly PolicyEntry[]): Promise<readonly string[]> {
   const loopback = entries
-    .filter(isLoopback)
+    .filter(isLoopbackEntry)
     .map(
       (entry) =>
         `${formatEntry(entry)} never matches: ${describeLoopback(`:${entry.ports?.first ?? 'PORT'}`)}`,
@@ -18,9 +17,8 @@ export async function findWarnings(entries: readonly PolicyEntry[]): Promise<rea
   return [...findPortless(entries), ...loopback, ...(await findUnreachable(entries))]
 }
 
-function isLoopback({ peer }: PolicyEntry): boolean {
-  if (peer.kind !== 'cidr') return false
-  return peer.cidr === '::1/128' || isWithin(addressOf(peer.cidr), '127.0.0.0/8')
+function isLoopbackEntry({ peer }: PolicyEntry): boolean {
+  return peer.kind === 'cidr' && isLoopback(addressOf(peer.cidr))
 }
 
 function findPortless(entries: readonly PolicyEntry[]): readonly string[] {
@@ -43,27 +41,13 @@ async function findUnreachable(entries: readonly PolicyEntry[]): Promise<readonl
       : [],
   )
   if (wanted.length === 0) return []
-  const listeners = (await Promise.all(['tcp', 'tcp6'].map(readListeners))).flat()
+  const listeners = await readHostListeners('tcp')
   return wanted.flatMap((port) => {
     const own = listeners.filter((listener) => listener.port === port)
-    if (own.length === 0 || own.some(({ isLocal }) => !isLocal)) return []
+    if (own.length === 0 || own.some(({ address }) => !isLoopback(address))) return []
     return (
       `the server of host:${port} listens only on the host's loopback address, which no container can reach; ` +
       'let it listen on another address of the host, or run it with --service'
     )
   })
-}
-
-async function readListeners(table: string): Promise<{ port: number; isLocal: boolean }[]> {
-  const text = await readFile(`/proc/net/${table}`, 'utf8').catch((error) => {
-    // The kernel may have no IPv6.
-    if (hasCode(error, 'ENOENT')) return ''
-    throw error
-  })
-  // Each word of an address is little-endian.
-  const loopback = /^((0{16}FFFF0000)?\w{6}7F|0{24}01000000)$/
-  return [...text.matchAll(/^ *\d+: (\w+):(\w+) \S+ 0A /gm)].map(([, address = '', port = '']) => ({
-    port: Number.parseInt(port, 16),
-    isLocal: loopback.test(address),
-  }))
 }

@@ -80,7 +80,8 @@ test.serial('trace quotes the entries, and names each list that denies', async (
   t.regex(text, /ingress list of shop-db-1: no entry matches in "app:80"/)
   t.regex(text, /dropped: denied by the list$/m)
   t.regex(await summary('db', '169.254.0.53:53/udp'), /^db can reach .*, and replies return$/)
-  t.regex(await summary('plain', 'example.com:443'), /a DNS name is valid only as the destination/)
+  t.regex(await summary('plain', 'example.com:443'), /addresses of example.com are not known/)
+  t.regex(await summary('host', 'example.com:443'), /a DNS name is valid only as the destination/)
 })
 
 test.serial('a trace of a DNS name sends no query and opens no address', async (t) => {
