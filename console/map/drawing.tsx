@@ -76,9 +76,10 @@ export function Drawing({
 function Box({ node, place, isSelected }: { node: Node; place: Rectangle; isSelected: boolean }) {
   const { name, kind, count, link } = node
   const isFrame = kind === 'frame'
+  const isOneLine = isFrame || node.isFlat
   const label = [name, ...node.notes.slice(0, 20).map(({ text }) => text)].join(', ')
   const notes = fittingNotes(node, place.width).map(({ text, tone = '' }, at) => (
-    <tspan key={text} class={`note ${tone}`} dx={at > 0 || isFrame ? 7 : 0}>
+    <tspan key={text} class={`note ${tone}`} dx={at > 0 || isOneLine ? 7 : 0}>
       {text}
     </tspan>
   ))
@@ -93,12 +94,12 @@ function Box({ node, place, isSelected }: { node: Node; place: Rectangle; isSele
         height={isFrame ? box.titleHeight - 6 : place.height}
         rx={kind === 'device' ? 14 : 6}
       />
-      <text x={box.padding} y={isFrame ? 20 : 18}>
+      <text x={box.padding} y={isFrame ? 20 : node.isFlat ? 16 : 18}>
         <tspan class="name">{titleOf(node)}</tspan>
         {count && <tspan class="note">{` ×${count}`}</tspan>}
-        {isFrame && notes}
+        {isOneLine && notes}
       </text>
-      {!isFrame && (
+      {!isOneLine && (
         <text x={box.padding} y={34}>
           {notes}
         </text>

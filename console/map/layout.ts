@@ -34,7 +34,7 @@ export async function layOut(
   gap: number,
 ): Promise<Layout> {
   const shared = {
-    'elk.spacing.nodeNode': '12',
+    'elk.spacing.nodeNode': '7',
     'elk.spacing.edgeNode': '8',
     'elk.spacing.edgeEdge': '6',
     'elk.layered.spacing.nodeNodeBetweenLayers': `${gap}`,

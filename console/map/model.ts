@@ -15,6 +15,8 @@ export interface Node {
   readonly kind: '' | 'frame' | 'application' | 'outside' | 'device' | 'chosen' | 'several'
   /** The number of characters for which its notes have room. The size of a box must not follow the traffic. */
   readonly noteLength: number
+  /** Set for a box with its notes beside its name. A window has more spare width than height. */
+  readonly isFlat?: boolean | undefined
   /** The number of replicas. */
   readonly count?: number | undefined
   readonly parent?: string | undefined

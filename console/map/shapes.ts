@@ -18,7 +18,7 @@ export type Rectangle = Point & Size
 const fonts = { name: '14px system-ui, sans-serif', note: '13px system-ui, sans-serif' } as const
 /** The scale at which the smaller font has 11 pixels. */
 export const scaleMin = 0.85
-export const box = { height: 42, padding: 9, letters: 26, titleHeight: 34 } as const
+export const box = { height: 42, flatHeight: 23, padding: 9, letters: 26, titleHeight: 34 } as const
 
 const canvas = document.createElement('canvas').getContext('2d')
 
@@ -37,14 +37,24 @@ export function titleOf({ name, kind }: Node): string {
 
 /** Returns the size of a box, or the least size of a frame. */
 export function sizeOf(node: Node): Size {
-  const title = widthOf(`${titleOf(node)}${node.count ? ` ×${node.count}` : ''}`, 'name')
+  const title = titleWidthOf(node)
   const notes = widthOf('n'.repeat(node.noteLength), 'note') * 0.92
-  const width = node.kind === 'frame' ? title + notes + box.padding : Math.max(title, notes)
-  return { width: Math.ceil(width) + 2 * box.padding, height: box.height }
+  const isOneLine = node.kind === 'frame' || node.isFlat
+  const width = isOneLine ? title + notes + box.padding : Math.max(title, notes)
+  return {
+    width: Math.ceil(width) + 2 * box.padding,
+    height: node.isFlat ? box.flatHeight : box.height,
+  }
+}
+
+function titleWidthOf(node: Node): number {
+  return widthOf(`${titleOf(node)}${node.count ? ` ×${node.count}` : ''}`, 'name')
 }
 
 /** Returns the notes that fit into a box, and the number of the others. */
-export function fittingNotes({ notes }: Node, width: number): readonly Note[] {
+export function fittingNotes(node: Node, boxWidth: number): readonly Note[] {
+  const { notes, isFlat } = node
+  const width = boxWidth - (isFlat ? titleWidthOf(node) + box.padding : 0)
   const first = (count: number) => [
     ...notes.slice(0, count),
     ...(count < notes.length ? [{ text: `+${notes.length - count}` }] : []),

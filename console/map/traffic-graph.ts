@@ -12,16 +12,19 @@ import type { Link, Unit } from './units.ts'
 const limits = {
   nodes: 120,
   edges: 240,
-  /** A container chooses the names that it looks up, so further domains share one box. */
+  /** A container chooses the names that it looks up. This bounds the denied domains, and likewise the others. */
   domains: 40,
-  fewDomains: 4,
+  /** The number of allowed domains that always have a box. */
+  fewDomains: 3,
   /** The height of the window that a domain needs. */
-  rowHeight: 48,
+  rowHeight: 26,
+  /** Other boxes and arrows need room too, so these shares of the rows are tried in turn. */
+  shares: [1, 0.8, 0.6, 0.4],
 } as const
 
 const otherDomains: Unit = { id: 'domains', name: 'Other domains', kind: 'outside' }
 
-/** The applications that show their services, and the ids of the domains that share a box. */
+/** The applications that show their services, and the ids of the domains that share a box while they are allowed. */
 export interface Form {
   readonly open: readonly string[]
   readonly merged: ReadonlySet<string>
@@ -56,9 +59,13 @@ export function drawableTraffic(traffic: Traffic): Drawable<Form, TrafficGraph> 
   const ends = (chosen: readonly Link[]) =>
     distinct(chosen.flatMap(({ from, to }) => [from, to])).toSorted(byId)
   // What exceeds a limit is cut from the end. The order does not depend on the counters.
-  const units = distinct([...ends(links.filter(isDenied)), ...ends(links), ...services])
+  const denied = ends(links.filter(isDenied))
+  const units = distinct([...denied, ...ends(links), ...services])
   const applications = [...new Set(units.flatMap(({ application }) => application ?? []))]
-  const domains = units.flatMap(({ id, isDomain }) => (isDomain ? id : []))
+  const domainsOf = (chosen: readonly Unit[]) =>
+    chosen.flatMap(({ id, isDomain }) => (isDomain ? id : []))
+  const deniedDomains = domainsOf(denied)
+  const allowed = domainsOf(units.slice(denied.length))
   const startsOpen =
     applications.length === 1 || query.filter || query.container || query.by === 'container'
   const open = query.open?.split(',').filter(Boolean) ?? (startsOpen ? applications : [])
@@ -69,31 +76,37 @@ export function drawableTraffic(traffic: Traffic): Drawable<Form, TrafficGraph> 
       distinct(services).map(({ id, containers }) => [id, containers?.length]),
     ]),
     formsFor({ height }) {
-      const keeping = (count: number) => ({
+      const keeping = (count: number): Form => ({
         open,
-        merged: new Set(domains.length > count ? domains.slice(count - 1) : []),
+        merged: new Set(allowed.length > count + 1 ? allowed.slice(count) : []),
       })
-      const few = keeping(limits.fewDomains)
+      const counts = limits.shares
+        .map((share) => Math.floor((share * height) / limits.rowHeight) - deniedDomains.length)
+        .filter((count) => count > limits.fewDomains)
+      const fewer = [...counts, limits.fewDomains].map(keeping)
       return {
-        forms: [
-          keeping(Math.floor(height / limits.rowHeight)),
-          ...(few.merged.size > 0 ? [few] : []),
-        ],
-        ...(query.open === undefined && open.length > 0 && { last: { ...few, open: [] } }),
+        forms: [keeping(limits.domains), ...fewer.filter(({ merged }) => merged.size > 0)],
+        ...(query.open === undefined &&
+          open.length > 0 && { last: { ...keeping(limits.fewDomains), open: [] } }),
       }
     },
     build(form) {
-      const excess = domains.filter((id) => !form.merged.has(id)).slice(limits.domains)
-      const graph =
-        built.get(form) ??
-        build(traffic, units, { ...form, merged: new Set([...form.merged, ...excess]) })
+      const excess = allowed.filter((id) => !form.merged.has(id)).slice(limits.domains + 1)
+      const merged = new Set([...allowed.filter((id) => form.merged.has(id)), ...excess])
+      const undrawn = new Set(deniedDomains.slice(limits.domains))
+      const graph = built.get(form) ?? build(traffic, units, { ...form, merged }, undrawn)
       built.set(form, graph)
       return graph
     },
   }
 }
 
-function build(traffic: Traffic, units: readonly Unit[], { open, merged }: Form): TrafficGraph {
+function build(
+  traffic: Traffic,
+  units: readonly Unit[],
+  { open, merged }: Form,
+  undrawn: ReadonlySet<string>,
+): TrafficGraph {
   const boxOf = (unit: Unit): Unit => {
     const { application: name } = unit
     if (name === undefined || open.includes(name)) return merged.has(unit.id) ? otherDomains : unit
@@ -102,6 +115,7 @@ function build(traffic: Traffic, units: readonly Unit[], { open, merged }: Form)
   const boxes = distinct(units.map(boxOf))
   const drawn = new Map(
     boxes
+      .filter(({ id }) => !undrawn.has(id))
       .slice(0, limits.nodes)
       .sort(byId)
       .map((unit) => [unit.id, unit]),
@@ -201,7 +215,7 @@ function applicationNode(
 }
 
 function unitNode(
-  { id, name, kind, application, containers = [] }: Unit,
+  { id, name, kind, application, containers = [], isDomain }: Unit,
   incoming: readonly Link[],
   query: Query,
 ): Node {
@@ -219,6 +233,7 @@ function unitNode(
     kind: containers.length > 0 && name === query.container ? 'chosen' : kind,
     notes,
     noteLength: 11,
+    isFlat: isDomain,
     count: containers.length > 1 ? containers.length : undefined,
     parent: application && frameId(application),
     link: linkTo('map', { ...query, selected: id === query.selected ? '' : id }),

@@ -108,6 +108,28 @@ for (const count of [1, 2, 10])
       },
     )
 
+test.serial('domains use the free space, and a denied one always has its own box', async (t) => {
+  const { page, connect } = await open(t, 10)
+  await page.setViewportSize({ width: 1280, height: 800 })
+  const denied = Array.from({ length: 6 }, (_, at) => `zone${at}.net`)
+  for (const domain of denied) connect('wiki/worker', `!www.${domain}`)
+  await linkTo(page, 'zone5.net').waitFor()
+  await page.reload()
+  await linkTo(page, 'zone5.net').waitFor()
+  await picture(page, 'domains')
+  await assertReadable(t, page)
+  const names = () => page.locator('.node.outside .name').allTextContents()
+  const drawn = await names()
+  t.log(drawn.join(' '))
+  t.true([...denied, 'vendor.io', 'example.net'].every((name) => drawn.includes(name)))
+  t.true(drawn.length >= 16)
+  // The last domain in order is in the shared box until it is denied.
+  t.false(drawn.includes('wikipedia.org'))
+  connect('wiki/worker', '!fr.wikipedia.org')
+  await linkTo(page, 'wikipedia.org').waitFor()
+  t.notRegex(String(await linkTo(page, 'Other domains').textContent()), /✕/)
+})
+
 test.serial('names share the box of their domain, and its details list them', async (t) => {
   const { page } = await open(t, 2)
   await linkTo(page, 'bbc.co.uk').click()
