@@ -1,6 +1,6 @@
 /** The started features of an agent, and the sum of their contributions. */
-import type { DrainBefore } from '../api/objects.ts'
-import type { Routes } from '../api/routes.ts'
+
+import type { DrainBefore, FeatureRoutes } from '../api/transactions.ts'
 import type { Feature } from '../core/core.ts'
 import type { Scope } from '../runtime/scope.ts'
 
@@ -23,7 +23,7 @@ export class FeatureList<Sections extends object> {
     return feature
   }
 
-  get routes(): readonly Routes[] {
+  get routes(): readonly FeatureRoutes[] {
     return this.#features.flatMap(({ routes }) => routes ?? [])
   }
 

@@ -7,22 +7,23 @@ import { InvalidObjectError, StoreError, TopologyError } from '../topology/error
 import { errorMessage, hasCode, reportedElsewhere } from '../values/error.ts'
 import { ApiError } from './error.ts'
 import { readJsonBodies } from './json-body.ts'
-import { createObjectsRouter, type ObjectsDependencies } from './objects.ts'
+import { createObjectsRouter } from './objects.ts'
 import { limits as operationLimits } from './operation.ts'
-import { inTime, jsonBody, type Routes } from './routes.ts'
+import { inTime, jsonBody } from './routes.ts'
+import { type FeatureRoutes, type TransactionDependencies, transactionsOf } from './transactions.ts'
 
 /** The dependencies of the API. */
-export interface ApiDependencies extends ObjectsDependencies {
+export interface ApiDependencies extends TransactionDependencies {
   /** The names of containers and networks. */
   readonly names: Names
-  readonly routes: readonly Routes[]
+  readonly routes: readonly FeatureRoutes[]
 }
 
 /** Creates the application of a started agent. */
 export function createApi(dependencies: ApiDependencies): Express {
   const { names, routes } = dependencies
   const app = createApp()
-  for (const add of routes) add(app)
+  for (const add of routes) add(app, transactionsOf(dependencies))
   app.get('/names', (_, response) => {
     response.json(Object.fromEntries(names))
   })

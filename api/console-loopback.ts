@@ -17,16 +17,23 @@ const consoleRoutes = [
   '/console/container',
   '/console/policies',
   '/console/preview',
+  '/console/apply',
   '/path',
   '/policy/suggestion',
   '/policy/project-suggestion',
-  '/v1/transaction',
 ]
+
+/** The token of one listener. */
+interface Access {
+  token: string
+}
+
+const newToken = () => randomBytes(24).toString('base64url')
 
 /** Opens the listener on demand. */
 export class LoopbackConsole {
   readonly #api: Express
-  #open: { readonly server: Server; readonly url: URL } | undefined
+  #open: { readonly server: Server; readonly port: number; readonly access: Access } | undefined
 
   constructor(api: Express) {
     this.#api = api
@@ -34,30 +41,33 @@ export class LoopbackConsole {
 
   /** Returns the console's URL, including the token. Port 0 selects a free port. @throws ApiError code `CONFLICT` */
   async open(port: number): Promise<string> {
-    if (this.#open?.server.listening && [0, Number(this.#open.url.port)].includes(port))
-      return this.#open.url.href
-    const token = randomBytes(24).toString('base64url')
-    const server = this.#serve(token).listen(port, '127.0.0.1').unref()
-    await once(server, 'listening').catch((cause) => {
-      throw new ApiError('CONFLICT', `${cause.message}; choose another --port`, { cause })
-    })
-    this.#open?.server.close().closeAllConnections()
-    const url = new URL(`http://127.0.0.1:${fieldsOf(server.address()).port}/#token=${token}`)
-    this.#open = { server, url }
-    return url.href
+    if (!this.#open?.server.listening || ![0, this.#open.port].includes(port)) {
+      const access = { token: newToken() }
+      const server = this.#serve(access).listen(port, '127.0.0.1').unref()
+      await once(server, 'listening').catch((cause) => {
+        throw new ApiError('CONFLICT', `${cause.message}; choose another --port`, { cause })
+      })
+      this.#open?.server.close().closeAllConnections()
+      this.#open = { server, port: Number(fieldsOf(server.address()).port), access }
+    }
+    return `http://127.0.0.1:${this.#open.port}/#token=${this.#open.access.token}`
   }
 
-  #serve(token: string): Server {
+  #serve(access: Access): Server {
     const app = express().disable('x-powered-by')
     const { headersMs: headersTimeout, requestMs: requestTimeout } = socketLimits
     const server = createServer({ headersTimeout, requestTimeout }, app)
     server.maxConnections = socketLimits.connectionsMax
     const idle = setTimeout(() => server.close(), idleMs).unref()
-    const tokens = [{ digest: digestOf(token), scope: 'write' as const }]
     app.use(
       servePage(),
-      requireToken(() => tokens),
+      requireToken(() => [{ digest: digestOf(access.token), scope: 'write' }]),
     )
+    // The printed URL stays in the terminal and in the browser's history.
+    app.post('/console/sign-out', (_, response) => {
+      access.token = newToken()
+      response.json({})
+    })
     app.use((request, _, next) => {
       if (!consoleRoutes.includes(request.path))
         throw new ApiError('FORBIDDEN', 'this port serves the console only')

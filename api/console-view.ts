@@ -1,11 +1,13 @@
 /** The data that the agent sends to the console. Both have the same version, so these types are not a stable API. */
 
+import type { Kind } from '../topology/model.ts'
 import type { Direction } from '../topology/policy/entry.ts'
 import type { HostReport } from '../topology/schema/report.ts'
 import type {
   BalancerSummary,
   ContainerRef,
   ContainerSummary,
+  Flow,
   GroupSummary,
   NetworkSummary,
   RecentConnections,
@@ -22,6 +24,8 @@ export interface ConsoleView {
   readonly traffic?: RecentConnections
   /** The agent's clock, ISO 8601. */
   readonly now: string
+  /** Whether the token of the request allows no changes. */
+  readonly isReadOnly: boolean
   readonly hosts: readonly HostView[]
   readonly switches: readonly SwitchView[]
   /** The WireGuard peers of the host that serves the console, unless its encryption is off. */
@@ -36,6 +40,18 @@ export interface TopologyView {
   readonly balancers: readonly BalancerSummary[]
   readonly routers: readonly { readonly id: string; readonly name: string }[]
   readonly addressGroups: readonly { readonly id: string; readonly name: string }[]
+  /** The rules of groups that the form can express, by id. */
+  readonly ruleFields: Readonly<Record<string, RuleFields>>
+  /** The health monitor that a pool owns, by the pool's id. Such a monitor has no name and no other pool. */
+  readonly ownMonitors: Readonly<Record<string, string>>
+}
+
+/** A rule as the texts of its form. */
+export interface RuleFields {
+  readonly action: 'accept' | 'drop' | 'reject'
+  readonly protocol: string
+  readonly ports: string
+  readonly peer: string
 }
 
 /** The body of `POST /console/policies`. `without` has the ids of the denials that the user does not want to allow. */
@@ -138,24 +154,41 @@ export interface SwitchView {
 }
 
 /** A connection whose verdict a transaction changes. */
-export interface ChangedConnection extends ConnectionSummary {
-  readonly from: string
-  readonly to: string
+export interface ChangedConnection extends Pick<Flow, 'from' | 'to' | 'protocol' | 'port'> {
   /** The reason for which it is denied, either after the change or before it. */
   readonly cause: string
 }
 
 /** The response to `POST /console/preview`: the effect of a transaction on recent connections. */
 export interface Preview {
-  /** The new rules in words. `isOpen` marks a rule that accepts all ports from or to all addresses. */
-  readonly rules: readonly { readonly text: string; readonly isOpen: boolean }[]
+  /** The new groups and the new or changed rules. `isOpen` marks a rule that accepts all ports for all addresses. */
+  readonly additions: readonly { readonly text: string; readonly isOpen: boolean }[]
+  /** Everything that the transaction deletes, in words. */
+  readonly deletions: readonly string[]
   /** The number of connections that pass before the change. */
   readonly checked: number
-  /** Whether there are recent connections that were not checked. */
-  readonly isPartial: boolean
+  /** What could not be checked, in words. */
+  readonly unchecked: readonly string[]
   readonly lost: readonly ChangedConnection[]
   /** The recently denied connections that pass after the change. */
   readonly gained: readonly ChangedConnection[]
+  readonly promised: Promised
+}
+
+/** The assumptions of a preview, which `POST /console/apply` takes beside the operations. */
+export interface Promised {
+  /** The objects that the user edits. Each stands for its parts too. */
+  readonly edited: readonly { readonly kind: Kind; readonly id: string }[]
+  /** Their hashes before and after the change. */
+  readonly before: string
+  readonly after: string
+  /** The keys of the connections that the change blocks. */
+  readonly lost: readonly string[]
+}
+
+/** The response to `POST /console/apply`. A repeated request is `applied` too, and changes nothing. */
+export interface Outcome {
+  readonly result: 'applied' | 'objects-changed' | 'blocks-more'
 }
 
 /** The part of the response to `POST /path` that the console draws. */
@@ -165,6 +198,8 @@ export interface PathView {
   readonly result: PathResult
   /** Sentences about a request that passes: the entries that allow it, and whether observe mode does. */
   readonly notes: readonly string[]
+  /** Present if the request reaches a TCP, UDP or SCTP port. Only the sockets of local containers are checked. */
+  readonly listener?: 'found' | 'missing' | 'unchecked' | undefined
   /** The request's path, followed by the reply's path if the request arrives. */
   readonly ways: readonly PathDirection[]
 }
@@ -202,9 +237,3 @@ export interface EncryptionView {
     readonly handshakeAgeS: number | undefined
   }[]
 }
-
-/** The connections from one source to one destination port. */
-export type ConnectionSummary = Pick<
-  HostReport['refused'][number],
-  'src' | 'dst' | 'protocol' | 'port'
->

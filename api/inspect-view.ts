@@ -62,6 +62,8 @@ export interface NetworkSummary {
   readonly name: string
   readonly subnets: readonly string[]
   readonly gateways: readonly string[]
+  /** The number of addresses that further containers can get, for each IPv4 subnet. */
+  readonly freeAddresses: readonly { readonly subnet: string; readonly count: number }[]
   readonly routers: readonly { readonly id: string; readonly name: string }[]
   /** The id of the upstream router of the network's router, if there is one. */
   readonly provider: string | undefined

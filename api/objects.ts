@@ -19,13 +19,12 @@ import { type Request, type Response, Router } from 'express'
 import { listComplete } from '../topology/address-group.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import { referencesOf } from '../topology/references.ts'
-import type { Draft, Entry, Revision, Store } from '../topology/store/store.ts'
-import { ApiError, within } from './error.ts'
+import type { Entry, Store } from '../topology/store/store.ts'
+import { ApiError } from './error.ts'
 import { etagOf, matchesTags, type Precondition } from './etag.ts'
 import { getExpanded } from './expand.ts'
 import { describeApi } from './openapi.ts'
 import {
-  applyOperations,
   type Operation,
   type OperationResult,
   limits as operationLimits,
@@ -35,37 +34,15 @@ import {
 } from './operation.ts'
 import { pageOf, readListQuery } from './query.ts'
 import { readRequest } from './request.ts'
-import { afterCommit } from './routes.ts'
 import { redact, redactAll } from './secret.ts'
-import { checkVipPorts, type PortOwnerLookup } from './vip-ports.ts'
+import { type TransactionDependencies, transactionsOf } from './transactions.ts'
 import { Watchers } from './watch.ts'
 
-/** The time limit for a commit. */
-export const limits = { commitMs: 12_000 } as const
-
-/** Runs `commit` after the BGP sessions that a change would end have been drained. */
-export type DrainBefore = <T>(
-  change: { readonly kinds: readonly Kind[]; readonly apply: (draft: Draft) => unknown },
-  commit: () => Promise<T>,
-) => Promise<T>
-
-/** The dependencies of the routes under `/v1`. */
-export interface ObjectsDependencies {
-  readonly drainBefore?: DrainBefore | undefined
-  readonly store: Store
-  readonly vipPorts?: PortOwnerLookup | undefined
-  /** Resolves when the datapath and the gateway reflect a revision. */
-  readonly settled?: ((revision: Revision) => Promise<void>) | undefined
-}
-
 /** Creates the router for `/v1`. */
-export function createObjectsRouter(dependencies: ObjectsDependencies): Router {
+export function createObjectsRouter(dependencies: TransactionDependencies): Router {
   const { store, settled } = dependencies
   const router = Router({ caseSensitive: true, strict: true })
-  const commit = async (operations: readonly Operation[], caller: Response) => {
-    await checkPorts(dependencies, operations, caller)
-    return commitTo(store, operations, caller, dependencies)
-  }
+  const { commit, check } = transactionsOf(dependencies)
   const watchers = new Watchers(store, settled)
 
   router.get('/', (_, response) => {
@@ -79,7 +56,10 @@ export function createObjectsRouter(dependencies: ObjectsDependencies): Router {
     const { done, revision } = await commit(readTransaction(request), response)
     response.json({ revision, results: done.map(({ created: _, ...result }) => result) })
   })
-  router.post('/transaction/check', (request, response) => check(dependencies, request, response))
+  router.post('/transaction/check', async (request, response) => {
+    await check(readTransaction(request), response)
+    response.status(204).end()
+  })
   router.get('/:kind', async (request, response) => {
     const kind = readKind(request.params.kind)
     sendPage(request, response, redactAll(kind, listComplete(store, kind)))
@@ -119,72 +99,12 @@ export function createObjectsRouter(dependencies: ObjectsDependencies): Router {
   return router
 }
 
-async function commitTo(
-  store: Store,
-  operations: readonly Operation[],
-  caller: Response,
-  { settled, drainBefore }: Omit<ObjectsDependencies, 'store'>,
-) {
-  const late = 'the store timed out; read the object to check whether the change was applied'
-  const work = () => within(limits.commitMs, late, applyFor(caller, store, operations))
-  const change = {
-    kinds: operations.map(({ kind }) => kind),
-    apply: (draft: Draft) => applyNoting(caller, draft, operations),
-  }
-  const mayDrain =
-    drainBefore !== undefined && store.problem === undefined && store.list('bgpPeer').length > 0
-  const { value, revision } = await (mayDrain ? drainBefore(change, work) : work())
-  await afterCommit(settled?.(revision), limits.commitMs)
-  return { done: value, revision }
-}
-
 function operationsMaxOf({ changesMax = Infinity }: Store): number {
   return Math.min(operationLimits.operationsMax, changesMax)
 }
 
 function readTransaction({ body }: Request): readonly Operation[] {
   return readOperations(readRequest('transaction', transactionSchema, body))
-}
-
-async function checkPorts(
-  { store, vipPorts }: ObjectsDependencies,
-  operations: readonly Operation[],
-  caller: Response,
-): Promise<void> {
-  const mayPublish = ({ kind, op }: Operation) => kind === 'vip' && op !== 'delete'
-  if (vipPorts === undefined || !operations.some(mayPublish)) return
-  const work = checkVipPorts(store, vipPorts, (draft) => applyNoting(caller, draft, operations))
-  await within(limits.commitMs, 'the store timed out; try again', work)
-}
-
-async function check(
-  dependencies: ObjectsDependencies,
-  request: Request,
-  response: Response,
-): Promise<void> {
-  const { store } = dependencies
-  const operations = readTransaction(request)
-  await checkPorts(dependencies, operations, response)
-  const work = store.check((draft) => applyNoting(response, draft, operations))
-  await within(limits.commitMs, 'the store timed out; try again', work)
-  response.status(204).end()
-}
-
-/** Applies the operations, unless the client has disconnected or timed out while the transaction was queued. */
-function applyFor(caller: Response, store: Store, operations: readonly Operation[]) {
-  return store.transact((draft) => {
-    // The client no longer expects this change, which must not overwrite its later ones.
-    if (caller.destroyed || caller.headersSent)
-      throw new ApiError('BUSY', 'the client disconnected before the change was applied')
-    return applyNoting(caller, draft, operations)
-  })
-}
-
-/** Applies the operations. The error response of a transaction identifies the operation that failed. */
-function applyNoting(caller: Response, draft: Draft, operations: readonly Operation[]) {
-  return applyOperations(draft, operations, (index) => {
-    if (operations.length > 1) caller.locals.operation = index
-  })
 }
 
 function operationOf(op: Operation['op'], kind: Kind, id: string, request: Request): Operation {

@@ -7,6 +7,7 @@ import { describeInvalidField, errorMessage } from '../values/error.ts'
 import { dpctlCommands } from './dpctl-command.ts'
 import { ApiError } from './error.ts'
 import { inspectedTypes } from './inspect-view.ts'
+import { transactionSchema } from './operation.ts'
 
 const address = z.string().max(64).optional()
 const place = { address, advertise: address }
@@ -36,6 +37,14 @@ const jobId = z.string().regex(jobIdPattern)
 
 /** The schema of each request. */
 export const requests = {
+  apply: transactionSchema.extend({
+    promised: z.strictObject({
+      edited: z.array(z.strictObject({ kind: z.string(), id: z.string() })),
+      before: z.string(),
+      after: z.string(),
+      lost: z.array(z.string()),
+    }),
+  }),
   trace: z.object({ port: z.string().min(1).max(192), packet: z.string().min(1) }),
   path: z.object({ from: z.string().min(1).max(192), to: z.string().min(1).max(192) }),
   flows: z.object({

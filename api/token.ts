@@ -117,6 +117,7 @@ export function requireToken(tokens: () => readonly Token[]): RequestHandler {
       )
     if (scope === 'read' && !isRead)
       throw new ApiError('FORBIDDEN', 'this token is read-only; use a write token')
+    response.locals.scope = scope
     next()
   }
 }

@@ -2,7 +2,7 @@
 import { render } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
 import { change, linkTo, useAddress } from './address.ts'
-import { hasToken, storeToken, useView } from './agent.ts'
+import { hasToken, offerToken, onSignOut, signOut, storeToken, useView } from './agent.ts'
 import { startLayouts } from './map/layout.ts'
 import { Balancers } from './page/balancers.tsx'
 import { Container } from './page/container.tsx'
@@ -15,6 +15,7 @@ import { Overview } from './page/overview.tsx'
 import { Policies } from './page/policies.tsx'
 import { Why } from './page/why.tsx'
 import { Form } from './parts.tsx'
+import { Review } from './review.tsx'
 
 /** The URL name, the title and the component of each page. */
 const pages = [
@@ -35,7 +36,7 @@ const resumeKey = 'midonet-resume'
 function App() {
   const { page, query } = useAddress()
   const isPaused = query.paused !== undefined
-  const { view, error } = useView(isPaused)
+  const { view, error, isLate } = useView(isPaused)
   const [, section, SectionPage] = pages.find(([id]) => id === page) ?? pages[0]
   const [title, Page] = page === 'container' ? [query.name, Container] : [section, SectionPage]
   const [hasMenu, setMenu] = useState(false)
@@ -50,7 +51,7 @@ function App() {
     else if (view !== undefined) localStorage.removeItem(resumeKey)
   }, [error?.code, view === undefined, page, query])
   if (error?.code === 'UNAUTHORIZED') return <SignIn isWrong={hasToken()} />
-  const shownAsOf = view && `Shown as of ${new Date(view.now).toLocaleTimeString()}.`
+  const reason = error?.message ?? (isPaused ? 'Paused.' : isLate && 'Waiting for the agent.')
   return (
     <>
       <header>
@@ -73,19 +74,18 @@ function App() {
         <button type="button" onClick={() => change({ paused: isPaused ? '' : 'true' })}>
           {isPaused ? 'Resume' : 'Pause'}
         </button>
-        <button type="button" onClick={() => signIn('')}>
+        <button type="button" onClick={() => signOut().then(reload)}>
           Sign out
         </button>
       </header>
-      <main class={`${Page === NetworkMap ? 'full' : ''} ${error ? 'stale' : ''}`}>
-        {error && (
-          <p class="notice bad outage" role="alert">
-            {error.message} {shownAsOf}
+      <main class={`${Page === NetworkMap ? 'full' : ''} ${reason ? 'stale' : ''}`}>
+        {reason && (
+          <p class={`notice outage ${error ? 'bad' : 'warning'}`} role="alert">
+            {reason} {view && `Shown as of ${new Date(view.now).toLocaleTimeString()}.`}
           </p>
         )}
-        {isPaused && !error && view && <p class="notice">{shownAsOf}</p>}
         {view ? (
-          <Page view={view} query={query} isStale={error !== undefined} />
+          <Page view={view} query={query} isStale={Boolean(reason)} />
         ) : (
           <p class="empty">Loading…</p>
         )}
@@ -94,9 +94,11 @@ function App() {
   )
 }
 
-function signIn(token: string): void {
+const reload = () => location.reload()
+
+function signIn(token: string): undefined {
   storeToken(token)
-  location.reload()
+  reload()
 }
 
 function SignIn({ isWrong }: { isWrong: boolean }) {
@@ -122,13 +124,20 @@ function SignIn({ isWrong }: { isWrong: boolean }) {
 }
 
 /** Moves the token from the URL to local storage, because users share URLs. */
-function takeToken(): void {
+async function takeToken(): Promise<void> {
   const token = /^#token=([\w-]+)$/.exec(location.hash)?.[1]
   if (token === undefined) return
-  storeToken(token)
   history.replaceState(null, '', localStorage.getItem(resumeKey) ?? '#/overview')
+  await offerToken(token)
 }
 
-takeToken()
 addEventListener('hashchange', takeToken)
-render(<App />, document.getElementById('app') ?? document.body)
+onSignOut(reload)
+void takeToken().then(() =>
+  render(
+    <Review>
+      <App />
+    </Review>,
+    document.getElementById('app') ?? document.body,
+  ),
+)

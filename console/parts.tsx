@@ -201,6 +201,13 @@ export function Table<T>({ name, rows, columns, empty, kind = '' }: TableProps<T
 /** Returns the value of a form field by name. */
 export type Fields = (name: string) => string
 
+/** Returns the object with an id in a newer topology. @throws InputError if it is gone */
+export function current<T extends { readonly id: string }>(all: readonly T[], { id }: T): T {
+  const found = all.find((other) => other.id === id)
+  if (found !== undefined) return found
+  throw new InputError('Another tab or command has deleted what this change refers to.')
+}
+
 /** A form's `submit` function throws this error to reject the input. The form shows the message. */
 export class InputError extends Error {
   override readonly name = 'InputError'
@@ -210,7 +217,8 @@ export class InputError extends Error {
 interface FormProps {
   readonly name: string
   readonly button?: string
-  readonly submit: (fields: Fields) => void
+  /** The form is cleared when a returned promise resolves. */
+  readonly submit: (fields: Fields) => Promise<unknown> | undefined
   readonly children: ComponentChildren
 }
 
@@ -223,10 +231,11 @@ export function Form({ name, button = name, submit, children }: FormProps) {
       aria-label={name}
       onSubmit={(event) => {
         event.preventDefault()
-        const data = new FormData(event.currentTarget)
+        const form = event.currentTarget
+        const data = new FormData(form)
         try {
           setProblem('')
-          submit((field) => String(data.get(field) ?? '').trim())
+          submit((field) => String(data.get(field) ?? '').trim())?.then(() => form.reset())
         } catch (error) {
           if (!(error instanceof InputError)) throw error
           setProblem(error.message)
@@ -250,7 +259,7 @@ interface FieldProps {
   /** The field's name and label. */
   readonly name: string
   readonly hint?: string
-  readonly value?: string
+  readonly value?: string | undefined
   /** The id of a datalist with suggestions. */
   readonly list?: string
   readonly isOptional?: boolean
@@ -276,24 +285,42 @@ export function Field({ name, hint, value, isOptional, list = '', ...rest }: Fie
   )
 }
 
-/** A labelled input for a port number. */
-export function PortField({ name }: { name: string }) {
+/** A labelled input for a positive integer, by default a port. */
+export function NumberField({
+  name,
+  max = 65_535,
+  value,
+}: {
+  name: string
+  max?: number
+  value?: number
+}) {
   return (
     <label>
       {name}
-      <input name={name} type="number" min="1" max="65535" required />
+      <input name={name} type="number" min="1" max={max} defaultValue={value} required />
     </label>
   )
 }
 
 /** A labelled drop-down list. */
-export function Choice({ name, options }: { name: string; options: readonly string[] }) {
+export function Choice({
+  name,
+  options,
+  value,
+}: {
+  name: string
+  options: readonly string[]
+  value?: string | undefined
+}) {
   return (
     <label>
       {name}
       <select name={name}>
         {options.map((option) => (
-          <option key={option}>{option}</option>
+          <option key={option} {...(option === value && { defaultSelected: true })}>
+            {option}
+          </option>
         ))}
       </select>
     </label>

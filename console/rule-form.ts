@@ -1,4 +1,4 @@
-/** The translation of the form "Add rule" into the operations of a transaction. */
+/** The translation of the form of a rule into the operations of a transaction. */
 import type { TopologyView } from '../api/console-view.ts'
 import type { ChainSummary } from '../api/inspect-view.ts'
 import { type Fields, InputError } from './parts.tsx'
@@ -26,14 +26,15 @@ export function peerChoices({ groups, addressGroups, networks }: TopologyView): 
 }
 
 /**
- * Returns the operations that append accept rules to a chain, one for each subnet of a network.
- * @throws InputError
+ * Returns the operations that add rules to a chain, one for each subnet of a network. They take the place of the rule
+ * `replaced`, or else accept and come last. @throws InputError
  */
-export function addRules(
+export function putRules(
   fields: Fields,
   side: Side,
   { id, rules }: Pick<ChainSummary, 'id' | 'rules'>,
   topology: TopologyView,
+  replaced?: ChainSummary['rules'][number],
 ): readonly object[] {
   const protocol = fields('Protocol')
   const ports = readPorts(fields('Ports'), protocol)
@@ -48,22 +49,34 @@ export function addRules(
       ...(subnet && { [end]: { is: subnet } }),
     }
   })
+  const kind = replaced ? topology.ruleFields[replaced.id]?.action : 'accept'
+  if (kind === undefined)
+    throw new InputError('This rule now has further conditions. Change it with midonet cli.')
   // No packet reaches a rule after a catch-all rule, so that rule and the following ones make room.
-  const stop = rules.findIndex(({ isCatchAll }) => isCatchAll)
-  const moved = stop === -1 ? [] : rules.slice(stop)
-  const first = moved[0]?.position ?? (rules.at(-1)?.position ?? 0) + 1
+  const stop = replaced ? rules.indexOf(replaced) : rules.findIndex(({ isCatchAll }) => isCatchAll)
+  const first = rules[stop]?.position ?? (rules.at(-1)?.position ?? 0) + 1
+  const added = conditions.length - (replaced ? 1 : 0)
+  const moved = stop === -1 || added === 0 ? [] : rules.slice(stop)
   return [
     ...operations,
-    ...moved.map((rule) => ({
-      op: 'patch',
-      kind: 'rule',
-      id: rule.id,
-      value: { position: rule.position + conditions.length },
-    })),
+    ...moved
+      .filter((rule) => rule !== replaced)
+      .map((rule) => ({
+        op: 'patch',
+        kind: 'rule',
+        id: rule.id,
+        value: { position: rule.position + added },
+      })),
     ...conditions.map((condition, at) => ({
-      op: 'create',
+      op: 'put',
       kind: 'rule',
-      value: { chain: id, position: first + at, condition, action: { kind: 'accept' } },
+      id: replaced && at === 0 ? replaced.id : crypto.randomUUID(),
+      value: {
+        chain: id,
+        position: first + at,
+        ...(Object.keys(condition).length > 0 && { condition }),
+        action: { kind },
+      },
     })),
   ]
 }

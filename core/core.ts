@@ -1,7 +1,6 @@
 /** The components that every agent runs, and the features that build on them. */
 
-import type { DrainBefore } from '../api/objects.ts'
-import type { Routes } from '../api/routes.ts'
+import type { DrainBefore, FeatureRoutes } from '../api/transactions.ts'
 import type { MonitoredLinks } from '../datapath/link.ts'
 import type { Containers } from '../driver/container/containers.ts'
 import type { EngineDns } from '../driver/dns/engine-dns.ts'
@@ -52,7 +51,7 @@ export interface Core {
  * that registers its loops, problems and resources with the scope, and returns this.
  */
 export interface Feature<Section extends object = object> {
-  readonly routes?: Routes
+  readonly routes?: FeatureRoutes
   /** Returns the feature's keys of the status document. */
   readonly status?: () => Section
   /** Resolves when the feature has applied the store's changes so far. Docker's calls wait for it. */

@@ -164,6 +164,8 @@ function networkSections(network: NetworkDetails): readonly Lines[] {
       fields({
         Subnets: listed(network.subnets),
         Gateways: listed(network.gateways),
+        // An agent of 0.3.0 does not count them.
+        'Free addresses': network.freeAddresses?.map(({ count }) => count).join(', '),
         Router: listed(network.routers.map(({ name }) => name)),
         Egress: listed(network.egress),
         MTU: network.mtu?.toString(),

@@ -7,14 +7,15 @@ import { ContainerLink } from '../links.tsx'
 import {
   Badge,
   Choice,
+  current,
   Field,
   type Fields,
   Form,
   InputError,
-  PortField,
+  NumberField,
   usePages,
 } from '../parts.tsx'
-import { type Propose, useReview } from '../review.tsx'
+import { type Propose, usePropose } from '../review.tsx'
 
 /** The number of pools of a load balancer shown initially and added by "Show more". */
 const poolsShown = 10
@@ -22,12 +23,14 @@ const poolsShown = 10
 interface BalancerProps {
   readonly balancer: BalancerSummary
   readonly topology: TopologyView
-  readonly propose: Propose
+  /** Undefined for a read-only token. */
+  readonly propose: Propose | undefined
 }
 
 /** Renders the page. */
-export function Balancers({ view: { topology, hosts } }: PageProps) {
-  const [propose, review] = useReview(topology)
+export function Balancers({ view }: PageProps) {
+  const { topology, hosts } = view
+  const propose = usePropose(view)
   const { balancers, routers } = topology
   // A router has at most one load balancer.
   const free = routers.filter(({ id }) => !balancers.some(({ router }) => router?.id === id))
@@ -36,7 +39,10 @@ export function Balancers({ view: { topology, hosts } }: PageProps) {
     const name = fields('Name')
     const router = free.find((router) => router.name === fields('Router'))?.id
     const balancer = create('loadBalancer', { id, name, router })
-    propose(`Create load balancer ${name}`, balancer, ...poolCreation(id, fields, topology, router))
+    return propose?.(`Create load balancer ${name}`, (now) => [
+      balancer,
+      ...poolCreation(id, fields, now, router),
+    ])
   }
   return (
     <>
@@ -64,7 +70,7 @@ export function Balancers({ view: { topology, hosts } }: PageProps) {
       {balancers.map((balancer) => (
         <Balancer key={balancer.id} balancer={balancer} topology={topology} propose={propose} />
       ))}
-      {free.length > 0 && (
+      {propose && free.length > 0 && (
         <>
           <h2>New load balancer</h2>
           <Form name="Create" submit={add}>
@@ -74,7 +80,6 @@ export function Balancers({ view: { topology, hosts } }: PageProps) {
           </Form>
         </>
       )}
-      {review}
     </>
   )
 }
@@ -82,15 +87,21 @@ export function Balancers({ view: { topology, hosts } }: PageProps) {
 const create = (kind: string, value: object) => ({
   op: 'create',
   kind,
-  value: { adminUp: true, ...value },
+  value: { id: crypto.randomUUID(), adminUp: true, ...value },
 })
 const removal = (kind: string, id: string) => ({ op: 'delete', kind, id, cascade: true })
+
+/** A monitor with a name or with other pools outlives the pool. */
+function monitorRemoval({ id }: PoolSummary, { ownMonitors }: TopologyView): readonly object[] {
+  const monitor = ownMonitors[id]
+  return monitor === undefined ? [] : [removal('healthMonitor', monitor)]
+}
 
 function VipFields() {
   return (
     <>
       <Field name="Address" hint="Virtual IP, such as 203.0.113.7" />
-      <PortField name="Port" />
+      <NumberField name="Port" />
       <Choice name="Protocol" options={['tcp', 'udp']} />
     </>
   )
@@ -122,14 +133,18 @@ function poolCreation(
 }
 
 function Balancer(props: BalancerProps) {
-  const { balancer, topology, propose } = props
+  const { balancer, propose } = props
   const { id, router, isUp, pools } = balancer
   const hasGenerated = pools.some(({ isGenerated }) => isGenerated)
   const name = balancer.name ?? (hasGenerated ? 'Services' : 'Unnamed')
   const [shown, more] = usePages(pools, 'pool', poolsShown)
-  const remove = () => propose(`Delete load balancer ${name}`, removal('loadBalancer', id))
+  const remove = () =>
+    propose?.(`Delete load balancer ${name}`, (now) => [
+      removal('loadBalancer', id),
+      ...current(now.balancers, balancer).pools.flatMap((pool) => monitorRemoval(pool, now)),
+    ])
   const add = (fields: Fields) =>
-    propose(`Create pool ${fields('Name')}`, ...poolCreation(id, fields, topology, router?.id))
+    propose?.(`Create pool ${fields('Name')}`, (now) => poolCreation(id, fields, now, router?.id))
   return (
     <section
       class="card"
@@ -140,7 +155,7 @@ function Balancer(props: BalancerProps) {
           {name} <Badge tone="plain">{router ? `router ${router.name}` : 'no router'}</Badge>{' '}
           {!isUp && <Badge tone="bad">down</Badge>}
         </h2>
-        {!hasGenerated && (
+        {propose && !hasGenerated && (
           <button type="button" onClick={remove}>
             Delete
           </button>
@@ -150,20 +165,27 @@ function Balancer(props: BalancerProps) {
         <Pool key={pool.id} pool={pool} {...props} />
       ))}
       {more}
-      <details>
-        <summary>New pool</summary>
-        <Form name={`Add a pool to ${name}`} button="Add pool" submit={add}>
-          <Field name="Name" hint="web" />
-          <VipFields />
-        </Form>
-      </details>
+      {propose && (
+        <details>
+          <summary>New pool</summary>
+          <Form name={`Add a pool to ${name}`} button="Add pool" submit={add}>
+            <Field name="Name" hint="web" />
+            <VipFields />
+          </Form>
+        </details>
+      )}
     </section>
   )
 }
 
 function Pool(props: BalancerProps & { pool: PoolSummary }) {
   const { pool, propose } = props
-  const { id, name, isUp, isOfSwarm, isGenerated, monitor, vips } = pool
+  const { id, name, isUp, isOfSwarm, isGenerated, vips } = pool
+  const remove = () =>
+    propose?.(`Delete pool ${name}`, (now) => [
+      removal('balancerPool', id),
+      ...monitorRemoval(pool, now),
+    ])
   return (
     <fieldset class="pool" aria-label={`Pool ${name}`}>
       <div class="title">
@@ -171,18 +193,13 @@ function Pool(props: BalancerProps & { pool: PoolSummary }) {
           Pool {name} {!isUp && <Badge tone="bad">down</Badge>}
           {isGenerated && <Badge tone="plain">managed by {isOfSwarm ? 'Swarm' : 'a label'}</Badge>}
         </h3>
-        {!isGenerated && (
-          <button
-            type="button"
-            onClick={() => propose(`Delete pool ${name}`, removal('balancerPool', id))}
-          >
+        {propose && !isGenerated && (
+          <button type="button" onClick={remove}>
             Delete pool
           </button>
         )}
       </div>
-      {!isGenerated && (
-        <p class="hint">{monitor ? `Health monitor ${monitor}` : 'No health monitor'}</p>
-      )}
+      {!isGenerated && <HealthCheck pool={pool} propose={propose} />}
       <div class="columns">
         <Members {...props} />
         <div>
@@ -198,17 +215,75 @@ function Pool(props: BalancerProps & { pool: PoolSummary }) {
   )
 }
 
-function Members({ pool, balancer, topology, propose }: BalancerProps & { pool: PoolSummary }) {
+function HealthCheck({ pool, propose }: { pool: PoolSummary; propose: Propose | undefined }) {
+  const { id, name, monitor, vips } = pool
+  const set = (title: string, monitor?: ReturnType<typeof create>) =>
+    propose?.(title, (now) => [
+      ...(monitor ? [monitor] : []),
+      {
+        op: 'patch',
+        kind: 'balancerPool',
+        id,
+        value: { healthMonitor: monitor?.value.id ?? null },
+      },
+      ...monitorRemoval(pool, now),
+    ])
+  const title = `Add a health check to ${name}`
+  const add = (fields: Fields) =>
+    set(
+      title,
+      create('healthMonitor', {
+        kind: 'tcp',
+        delaySeconds: Number(fields('Interval (s)')),
+        timeoutSeconds: Number(fields('Timeout (s)')),
+        maxRetries: Number(fields('Failures')),
+      }),
+    )
+  if (monitor !== undefined)
+    return (
+      <div class="row">
+        <span>Health check: {monitor}</span>
+        {propose && (
+          <button type="button" onClick={() => set(`Remove the health check of ${name}`)}>
+            Remove check
+          </button>
+        )}
+      </div>
+    )
+  const warning =
+    'No health check, so a member gets connections even if nothing listens on its port.'
+  if (!propose) return <p class="hint">{warning}</p>
+  return (
+    <>
+      <p class="hint">{warning}</p>
+      <details>
+        <summary>New health check</summary>
+        <p class="hint">
+          The check opens a TCP connection to the port of each member.
+          {vips.some(({ protocol }) => protocol === 'udp') && ' A member with only UDP fails it.'}
+        </p>
+        <Form name={title} button="Add check" submit={add}>
+          <NumberField name="Interval (s)" max={3600} value={5} />
+          <NumberField name="Timeout (s)" max={600} value={3} />
+          <NumberField name="Failures" max={100} value={3} />
+        </Form>
+      </details>
+    </>
+  )
+}
+
+function Members({ pool, balancer, propose }: BalancerProps & { pool: PoolSummary }) {
   const ordered = pool.members
     .filter(({ copyOf }) => copyOf === undefined)
     .flatMap((member) => [member, ...pool.members.filter(({ copyOf }) => copyOf === member.id)])
   const [shown, more] = usePages(ordered, 'member')
   const title = `Add a member to ${pool.name}`
-  const add = (fields: Fields) => {
-    const place = memberFields(fields('Member'), balancer, topology)
-    const port = Number(fields('Port'))
-    propose(title, create('poolMember', { pool: pool.id, ...place, port, weight: 1 }))
-  }
+  const add = (fields: Fields) =>
+    propose?.(title, (now) => {
+      const place = memberFields(fields('Member'), balancer, now)
+      const port = Number(fields('Port'))
+      return [create('poolMember', { pool: pool.id, ...place, port, weight: 1 })]
+    })
   return (
     <div>
       <h4>Members</h4>
@@ -219,10 +294,10 @@ function Members({ pool, balancer, topology, propose }: BalancerProps & { pool: 
         <Member key={member.id} member={member} propose={pool.isGenerated ? undefined : propose} />
       ))}
       {more}
-      {!pool.isGenerated && (
+      {propose && !pool.isGenerated && (
         <Form name={title} button="Add member" submit={add}>
           <Field name="Member" hint="Container, service or address" />
-          <PortField name="Port" />
+          <NumberField name="Port" />
         </Form>
       )}
     </div>
@@ -258,7 +333,7 @@ function Member({
         <button
           type="button"
           aria-label={removed}
-          onClick={() => propose(removed, removal('poolMember', id))}
+          onClick={() => propose(removed, () => [removal('poolMember', id)])}
         >
           Remove
         </button>
@@ -317,47 +392,40 @@ function ServiceVip({ pool: { names, vips } }: { pool: PoolSummary }) {
   )
 }
 
-function Vip({
-  vip: { id, etag, text, port, isUp, published },
-  propose,
-}: {
-  vip: PoolSummary['vips'][number]
-  propose: Propose
-}) {
-  // The patch replaces the whole list, so it is conditional on the version that was displayed.
-  const set = (title: string, ports: typeof published) =>
-    propose(title, { op: 'patch', kind: 'vip', id, ifMatch: etag, value: { published: ports } })
+function Vip({ vip, propose }: { vip: PoolSummary['vips'][number]; propose: Propose | undefined }) {
+  const { id, text, port, isUp, published } = vip
+  const set = (title: string, hostPort: number, added: typeof published) =>
+    propose?.(title, ({ balancers }) => {
+      const all = balancers.flatMap(({ pools }) => pools.flatMap(({ vips }) => vips))
+      const { etag, published: before } = current(all, vip)
+      const value = { published: [...before.filter((one) => one.hostPort !== hostPort), ...added] }
+      // The patch replaces the whole list, so it is conditional on the version that was read.
+      return [{ op: 'patch', kind: 'vip', id, ifMatch: etag, value }]
+    })
   const publish = (fields: Fields) => {
     const hostPort = Number(fields('Host port'))
-    set(`Publish port ${hostPort}`, [
-      ...published.filter((publication) => publication.hostPort !== hostPort),
-      { hostPort, port: port || hostPort },
-    ])
+    return set(`Publish port ${hostPort}`, hostPort, [{ hostPort, port: port || hostPort }])
   }
   return (
     <>
       <h4>
         VIP {text} {!isUp && <Badge tone="bad">down</Badge>}
       </h4>
-      {published.map((publication) => (
-        <div class="row" key={publication.hostPort}>
-          <span>Published on host port {publication.hostPort}</span>
-          <button
-            type="button"
-            onClick={() =>
-              set(
-                `Unpublish port ${publication.hostPort}`,
-                published.filter((other) => other !== publication),
-              )
-            }
-          >
-            Unpublish
-          </button>
+      {published.map(({ hostPort }) => (
+        <div class="row" key={hostPort}>
+          <span>Published on host port {hostPort}</span>
+          {propose && (
+            <button type="button" onClick={() => set(`Unpublish port ${hostPort}`, hostPort, [])}>
+              Unpublish
+            </button>
+          )}
         </div>
       ))}
-      <Form name={`Publish ${text}`} button="Publish" submit={publish}>
-        <PortField name="Host port" />
-      </Form>
+      {propose && (
+        <Form name={`Publish ${text}`} button="Publish" submit={publish}>
+          <NumberField name="Host port" />
+        </Form>
+      )}
     </>
   )
 }

@@ -1,6 +1,8 @@
 /** The page that shows agents, tunnels, BGP sessions and hardware VTEPs. */
-import type { PageProps, View } from '../agent.ts'
-import { Badge, Table } from '../parts.tsx'
+import type { HostView } from '../../api/console-view.ts'
+import type { PageProps } from '../agent.ts'
+import { Badge, counted, Table } from '../parts.tsx'
+import { Problems } from '../problems.tsx'
 
 /** Renders the page. */
 export function Hosts({ view }: PageProps) {
@@ -10,16 +12,14 @@ export function Hosts({ view }: PageProps) {
   return (
     <>
       <h1>Hosts</h1>
-      <MissingReports view={view} />
+      <Problems view={view} />
       <Table
         name="Hosts"
         rows={view.hosts}
         empty="No hosts are registered."
         columns={{
           Host: ({ name }) => name,
-          Agent: ({ isAlive }) => (
-            <Badge tone={isAlive ? 'good' : 'bad'}>{isAlive ? 'running' : 'down'}</Badge>
-          ),
+          Agent: (host) => <Agent {...host} />,
           Underlay: ({ addresses }) => addresses.join(', '),
           Encryption: ({ encrypt }) => encrypt,
           Version: ({ report }) => report?.version,
@@ -48,18 +48,13 @@ export function Hosts({ view }: PageProps) {
   )
 }
 
-/** Shows a notice for the running hosts that have not sent a report. */
-export function MissingReports({ view }: { view: View }) {
-  const names = view.hosts
-    .filter(({ isAlive, report }) => isAlive && !report)
-    .map(({ name }) => name)
-  if (names.length === 0) return null
-  return (
-    <p class="notice">
-      No report yet from {names.join(', ')}. An agent that is too old for the console never sends
-      one.
-    </p>
-  )
+/** Only a report without problems makes a host green. */
+function Agent({ isAlive, report }: HostView) {
+  const count = report?.problems.length
+  if (!isAlive) return <Badge tone="bad">down</Badge>
+  if (count === undefined) return <Badge tone="plain">no report</Badge>
+  if (count === 0) return <Badge tone="good">running</Badge>
+  return <Badge tone="bad">running, {counted(count, 'problem')}</Badge>
 }
 
 const peerStates = {

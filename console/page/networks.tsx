@@ -32,6 +32,9 @@ export function Networks({ view: { topology }, query: { filter } }: PageProps) {
         columns={{
           Network: ({ id, name }) => <a href={linkTo('map', { network: id })}>{name}</a>,
           Subnets: ({ subnets }) => subnets.join(', '),
+          Gateway: ({ gateways }) => gateways.join(', '),
+          'Free addresses': ({ freeAddresses }) =>
+            freeAddresses.map(({ count }) => count.toLocaleString('en')).join(', '),
           Router: ({ router }) => router,
           Egress: ({ egress }) => egress.join(', ') || 'none',
           Containers: ({ count }) => count,
@@ -98,7 +101,8 @@ function choose(topology: TopologyView, filter: string | undefined) {
     containers,
     networks: [...all.values()].filter(
       (network) =>
-        network.isFound || matches(network.name, network.subnets, network.router, network.switches),
+        network.isFound ||
+        matches(network.name, network.subnets, network.gateways, network.router, network.switches),
     ),
   }
 }

@@ -1,16 +1,12 @@
 /** The overview page: problems, totals and recently denied traffic. */
-import type { ContainerRef } from '../../api/inspect-view.ts'
 import { linkTo } from '../address.ts'
-import type { PageProps, View } from '../agent.ts'
-import { ContainerLink } from '../links.tsx'
-import { counted } from '../parts.tsx'
+import type { PageProps } from '../agent.ts'
+import { Problems } from '../problems.tsx'
 import { ConnectionTable, chooseConnections, Gaps, rangeOf } from '../traffic.tsx'
-import { MissingReports } from './hosts.tsx'
 
 /** Renders the page. */
 export function Overview({ view, query, isStale }: PageProps) {
   const { hosts, topology } = view
-  const problems = problemsOf(view)
   const range = rangeOf(query)
   const denied = chooseConnections(view, { range: range.id, verdict: 'denied' })
   const figures = [
@@ -30,27 +26,13 @@ export function Overview({ view, query, isStale }: PageProps) {
   return (
     <>
       <h1>Overview</h1>
-      {problems.length === 0 ? (
-        !isStale &&
-        hosts.every(({ report }) => report) && (
+      {!isStale &&
+        hosts.every(({ isAlive, report }) => isAlive && report?.problems.length === 0) && (
           <p class="notice good">
             <strong>No problems.</strong> All hosts are healthy.
           </p>
-        )
-      ) : (
-        <section class="notice bad">
-          <h2>{counted(problems.length, 'problem')}</h2>
-          <ul>
-            {problems.map(([problem, where]) => (
-              <li key={problem}>
-                <strong>{where.join(', ')}:</strong>{' '}
-                <Problem view={view} problem={problem} where={where} />
-              </li>
-            ))}
-          </ul>
-        </section>
-      )}
-      <MissingReports view={view} />
+        )}
+      <Problems view={view} />
       <div class="figures">
         {figures.map(([link, figure, name]) => (
           <a key={name} class="card" href={link}>
@@ -67,33 +49,4 @@ export function Overview({ view, query, isStale }: PageProps) {
       />
     </>
   )
-}
-
-/** Renders the message of a problem, with links to the containers that it mentions. */
-function Problem({
-  view,
-  problem,
-  where,
-}: {
-  view: View
-  problem: string
-  where: readonly string[]
-}) {
-  const parts = problem.split(/(?<=\bcontainer )([\w.-]*\w)/).map((part, at) => {
-    const isNamed = ({ name, host }: ContainerRef) => name === part && where.includes(host)
-    const container = at % 2 === 1 && view.topology.containers.find(isNamed)
-    return container ? <ContainerLink key={at} container={container} /> : part
-  })
-  return <>{parts}</>
-}
-
-/** Returns each distinct problem with the hosts that report it. */
-function problemsOf({ hosts }: View): readonly (readonly [string, readonly string[]])[] {
-  const agentDown =
-    'the agent is not running or cannot reach the store; run midonet status on that host'
-  const found = new Map<string, readonly string[]>()
-  for (const { name, isAlive, report } of hosts)
-    for (const problem of isAlive ? (report?.problems ?? []) : [agentDown])
-      found.set(problem, [...(found.get(problem) ?? []), name])
-  return [...found]
 }

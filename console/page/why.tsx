@@ -12,19 +12,36 @@ const offeredMax = 300
 /** Only a path that was checked to its end is green. */
 const tones = { reachable: 'good', unreachable: 'bad', intermittent: 'bad', unknown: '' } as const
 
+/** The network delivers a request to a closed port too. */
+const listenerNotes = {
+  found: { tone: 'good', text: 'A process listens on the port.', end: 'to' },
+  missing: {
+    tone: 'warning',
+    text: 'But no process was found that listens on the port, so expect a refused connection.',
+    end: 'no listener',
+  },
+  unchecked: {
+    tone: '',
+    text: 'Only the network was checked. A process must also listen on the port.',
+    end: 'listener not checked',
+  },
+} as const
+
 /** Shows the trace form and the trace for the source and destination in the URL. */
 export function Why({ view, query: { from = '', to = '' } }: PageProps) {
-  const [answer, setAnswer] = useState<PathView | Error>()
+  const [last, setLast] = useState<{ question: string; stamp: string; answer: PathView | Error }>()
   const [times, setTimes] = useState(0)
+  const question = JSON.stringify([from, to, times])
+  const { stamp } = view
   useEffect(() => {
     let isCurrent = true
-    const take = (outcome: PathView | Error) => isCurrent && setAnswer(outcome)
+    const take = (answer: PathView | Error) => isCurrent && setLast({ question, stamp, answer })
     if (from && to) callApi<PathView>('path', { from, to }).then(take, take)
-    else setAnswer(undefined)
     return () => {
       isCurrent = false
     }
-  }, [from, to, times, view.stamp])
+  }, [question, stamp])
+  const answer = last?.question === question ? last.answer : undefined
   const names = new Set(view.topology.containers.slice(0, offeredMax).map(({ name }) => name))
   return (
     <>
@@ -34,6 +51,7 @@ export function Why({ view, query: { from = '', to = '' } }: PageProps) {
         submit={(fields) => {
           location.hash = linkTo('why', { from: fields('From'), to: fields('To') })
           setTimes(times + 1)
+          return undefined
         }}
       >
         <Field
@@ -58,25 +76,30 @@ export function Why({ view, query: { from = '', to = '' } }: PageProps) {
       </datalist>
       {answer === undefined ? (
         <p class="empty">
-          Enter a source and a destination. The request and its reply are simulated; no packets are
-          sent.
+          {from && to
+            ? 'Tracing…'
+            : 'Enter a source and a destination. The request and its reply are simulated; no packets are sent.'}
         </p>
       ) : answer instanceof Error ? (
         <p class="notice bad" role="alert">
           {answer.message}
         </p>
       ) : (
-        <Result path={answer} topology={view.topology} />
+        <div class={last?.stamp === stamp ? '' : 'stale'}>
+          <Result path={answer} topology={view.topology} />
+        </div>
       )}
     </>
   )
 }
 
 function Result({ path, topology }: { path: PathView; topology: TopologyView }) {
+  const listener = path.listener && listenerNotes[path.listener]
   return (
     <>
-      <p class={`notice ${tones[path.result]}`} role="status">
+      <p class={`notice ${listener?.tone ?? tones[path.result]}`} role="status">
         <strong>{path.verdict}</strong>
+        {listener && `. ${listener.text}`}
       </p>
       {path.notes.map((note) => (
         <p key={note}>{note}</p>
@@ -86,6 +109,7 @@ function Result({ path, topology }: { path: PathView; topology: TopologyView }) 
           key={at}
           title={at === 0 ? 'Request' : 'Reply'}
           {...direction}
+          listener={at === 0 ? listener : undefined}
           topology={topology}
         />
       ))}
@@ -104,8 +128,13 @@ function Direction({
   hops,
   refusal,
   unchecked,
+  listener,
   topology,
-}: PathDirection & { title: string; topology: TopologyView }) {
+}: PathDirection & {
+  title: string
+  listener: { tone: string; end: string } | undefined
+  topology: TopologyView
+}) {
   return (
     <section class="card">
       <h2>{title}</h2>
@@ -132,8 +161,10 @@ function Direction({
             {unchecked}
           </li>
         )}
-        <li class={refusal || unchecked ? 'unreached' : 'good'}>
-          <small>{refusal ? 'not reached' : unchecked ? 'not confirmed' : 'to'}</small>
+        <li class={refusal || unchecked ? 'unreached' : (listener?.tone ?? 'good')}>
+          <small>
+            {refusal ? 'not reached' : unchecked ? 'not confirmed' : (listener?.end ?? 'to')}
+          </small>
           <NameLink name={to} topology={topology} />
         </li>
       </ol>

@@ -3,13 +3,15 @@
 import { createHash } from 'node:crypto'
 import type {
   ConsoleView,
+  Outcome,
   PolicyPage,
   PolicyPageRequest,
   Preview,
+  Promised,
   TopologyView,
 } from '../../api/console-view.ts'
 import type { InspectRequest } from '../../api/inspect.ts'
-import type { Inspected, RecentConnections } from '../../api/inspect-view.ts'
+import type { ChainSummary, Inspected, RecentConnections } from '../../api/inspect-view.ts'
 import type { Operation } from '../../api/operation.ts'
 import type { Core } from '../../core/core.ts'
 import { version } from '../../core/version.ts'
@@ -17,8 +19,10 @@ import { isWorkerDown } from '../../core/worker/down.ts'
 import { describeProblems } from '../../problems/index.ts'
 import type { Scope } from '../../runtime/scope.ts'
 import { isOfPolicy } from '../../topology/policy/ids.ts'
+import { referrers } from '../../topology/referrers.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
 import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
+import type { Reader } from '../../topology/store/store.ts'
 import type { FlowsFeature } from '../../traffic/history/feature.ts'
 import type { PlannerFeature } from '../../traffic/plan/feature.ts'
 import { errorMessage } from '../../values/error.ts'
@@ -28,8 +32,10 @@ import { Inspector, type InspectorDependencies } from '../inspect/inspector.ts'
 import { type ClusterInventory, listInventory, routerRef } from '../inspect/inventory.ts'
 import { lookUp, unknownName } from '../inspect/lookup.ts'
 import type { StatusSections } from '../status/status.ts'
+import { hashOf } from './edited.ts'
 import { Reports } from './reports.ts'
 import { previewedConnections, trafficOf } from './traffic.ts'
+import { ruleFieldsOf, withPhrases } from './words.ts'
 
 const limits = {
   /** The lifetime of the cached view. Docker's names can change without a change in the store. */
@@ -64,6 +70,18 @@ export interface ConsoleDependencies extends InspectorDependencies, Pick<Core, '
   readonly sections: () => StatusSections
 }
 
+/** Ends a transaction whose objects are no longer those of its preview. */
+class Overtaken extends Error {
+  override readonly name = 'Overtaken'
+  readonly code = 'OVERTAKEN'
+  readonly result: Outcome['result']
+
+  constructor(result: Outcome['result']) {
+    super('the objects have changed since the preview')
+    this.result = result
+  }
+}
+
 /** Serves the console's view and previews. */
 export class Console {
   /** The backend of the commands, which shares the console's host reports. */
@@ -93,7 +111,7 @@ export class Console {
   }
 
   /** Returns the data of all pages, without the parts whose stamps are in the list `known`. */
-  async view(known: string): Promise<ConsoleView> {
+  async view(known: string, isReadOnly: boolean): Promise<ConsoleView> {
     const { store, sections } = this.#dependencies
     const { vteps = [], encryption } = sections()
     const reports = await this.#reports.collect()
@@ -115,6 +133,7 @@ export class Console {
       trafficStamp: traffic.latest.stamp,
       ...(!stamps.includes(traffic.latest.stamp) && { traffic: traffic.latest.value }),
       now: new Date().toISOString(),
+      isReadOnly,
       hosts: hosts.sort((a, b) => a.name.localeCompare(b.name)),
       switches: vteps,
       encryption,
@@ -139,15 +158,37 @@ export class Console {
   }
 
   /** Lists the connections whose verdict a transaction would change. It throws the transaction's errors. */
-  async preview(operations: readonly Operation[]): Promise<Preview> {
+  async preview(operations: readonly Operation[], check?: () => Promise<void>): Promise<Preview> {
     const { store, names } = this.#dependencies
     // The main thread loads the simulator only for previews.
     const { previewChange } = await import('./preview.js')
-    const reports = await this.#reports.collect()
-    const { inventory, traffic } = this.#current(reports)
-    const { talks, isPartial } = previewedConnections(inventory, traffic.all)
-    const preview = await previewChange(store, names, talks, operations)
-    return { ...preview, isPartial: preview.isPartial || isPartial }
+    const { inventory, traffic } = this.#current(await this.#reports.collectAll())
+    const { talks, unchecked } = previewedConnections(inventory, traffic.all)
+    const preview = await previewChange(store, names, talks, operations, check)
+    return { ...preview, unchecked: [...preview.unchecked, ...unchecked] }
+  }
+
+  /** Commits a transaction if its preview still holds. The stored objects show whether it was committed before. */
+  async apply(
+    operations: readonly Operation[],
+    { edited, before, after, lost }: Promised,
+    commit: (guard: (reader: Reader) => void) => Promise<unknown>,
+  ): Promise<Outcome> {
+    const { store, names } = this.#dependencies
+    const guard = (reader: Reader) => {
+      const hash = hashOf(reader, edited)
+      if (hash !== before) throw new Overtaken(hash === after ? 'applied' : 'objects-changed')
+    }
+    try {
+      guard(store)
+      const { promised } = await this.preview(operations).finally(() => guard(store))
+      if (promised.lost.some((key) => !lost.includes(key))) return { result: 'blocks-more' }
+      await commit(guard)
+      return { result: 'applied' }
+    } catch (error) {
+      if (error instanceof Overtaken) return { result: error.result }
+      throw withPhrases(error, [store], names)
+    }
   }
 
   #current(byHost: ReadonlyMap<string, HostReport>): Required<Shown> {
@@ -162,6 +203,7 @@ export class Console {
           .list('addressGroup')
           .filter(({ id }) => !isOfPolicy(id))
           .map(({ id, name = id }) => ({ id, name })),
+        ...formsOf(store, inventory),
       })
       this.#shown = { atMs, inventory, topology }
     }
@@ -176,6 +218,28 @@ export class Console {
     }
     return { ...shown, traffic: shown.traffic }
   }
+}
+
+/** Returns what the forms need beyond the inventory. */
+function formsOf(
+  reader: Reader,
+  { groups }: ClusterInventory,
+): Pick<TopologyView, 'ruleFields' | 'ownMonitors'> {
+  const fieldsIn = (chain: ChainSummary | undefined, end: 'src' | 'dst') =>
+    (chain?.rules ?? []).flatMap(({ id }) => {
+      const rule = reader.get('rule', id)
+      const fields = rule && ruleFieldsOf(reader, rule, end)
+      return fields ? [[id, fields] as const] : []
+    })
+  const rules = groups.flatMap(({ inbound, outbound }) => [
+    ...fieldsIn(inbound, 'src'),
+    ...fieldsIn(outbound, 'dst'),
+  ])
+  const monitors = reader.list('healthMonitor').flatMap(({ id, name }) => {
+    const [pool, other] = referrers(reader, 'balancerPool', 'healthMonitor', id)
+    return pool && !other && name === undefined ? [[pool.id, id] as const] : []
+  })
+  return { ruleFields: Object.fromEntries(rules), ownMonitors: Object.fromEntries(monitors) }
 }
 
 function stamped<T>(value: T): Stamped<T> {

@@ -18,8 +18,8 @@ export function startConsole(
 ): Feature {
   const source = new Console(scope, { ...core, listFlows: flows.list, overview, sections })
   return {
-    routes(app) {
-      consoleRoutes(source)(app)
+    routes(app, transactions) {
+      consoleRoutes(source)(app, transactions)
       inspectRoutes(source.inspector)(app)
     },
   }

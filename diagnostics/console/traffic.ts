@@ -1,6 +1,8 @@
 /** The traffic in the reports of all hosts. */
-import type { ConnectionSummary } from '../../api/console-view.ts'
+
 import type { Flow, RecentConnections } from '../../api/inspect-view.ts'
+import { isIpv6 } from '../../topology/cidr.ts'
+import { groupBy } from '../../topology/group-by.ts'
 import { hostNamer } from '../../topology/host-name.ts'
 import type { HostReport } from '../../topology/schema/report.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -35,26 +37,47 @@ export function trafficOf(
   }
 }
 
-/** Returns whether a preview checks a flow. */
-function isPreviewed({ src, dst, protocol, last }: Flow): boolean {
-  const isRecent = Date.now() - Date.parse(last) < previewedMs
-  return isRecent && src !== '' && dst !== '' && (protocol === 'tcp' || protocol === 'udp')
+/** A connection that a preview simulates. */
+export interface Talk extends Pick<Flow, 'src' | 'dst' | 'protocol' | 'port'> {
+  /** Whether it has passed, at least because of observe mode. */
+  readonly hasPassed: boolean
+  /** The names that the client has resolved to `dst`. */
+  readonly dnsNames: readonly string[]
 }
 
-/** Drops the fields of a flow that a preview does not read. */
-function summaryOf({ src, dst, protocol, port }: ConnectionSummary): ConnectionSummary {
-  return { src, dst, protocol, port }
+/** The address that stands for the merged peers of a port, by family (RFC 5737, RFC 3849). */
+export const anyPeer = ['203.0.113.1', '2001:db8:ffff::1'] as const
+
+/** Returns the identity of a connection. */
+export function keyOf({ src, dst, protocol, port }: Talk): string {
+  return [src, dst, protocol, port].join(' ')
 }
 
-/** Returns the connections for a preview, and whether some are unknown or cannot be simulated. */
+function talkOf({ src, dst, protocol, port, verdict, dnsNames = [], serverName }: Flow): Talk {
+  const peer = anyPeer[Number(isIpv6(src || dst))] ?? ''
+  return {
+    src: src || peer,
+    dst: dst || peer,
+    protocol,
+    port,
+    hasPassed: verdict !== 'refused',
+    dnsNames: serverName ? [serverName] : dnsNames,
+  }
+}
+
+/** Returns the connections for a preview, and phrases for those that are unknown or cannot be simulated. */
 export function previewedConnections(
   { containers, balancers }: ClusterInventory,
-  { connections, incompleteHosts }: ReturnType<typeof trafficOf>,
-): { readonly talks: readonly ConnectionSummary[]; readonly isPartial: boolean } {
-  // The address of a removed container may belong to another one now.
+  { connections, incompleteHosts, gaps = [] }: ReturnType<typeof trafficOf>,
+): { readonly talks: readonly Talk[]; readonly unchecked: readonly string[] } {
+  const isRecent = ({ last }: { readonly last?: string }) =>
+    last !== undefined && Date.now() - Date.parse(last) < previewedMs
   const recent = connections.filter(
     (connection) =>
-      isPreviewed(connection) &&
+      isRecent(connection) &&
+      // A denied lookup has no packets.
+      connection.protocol !== 'dns' &&
+      // The address of a removed container may belong to another one now.
       (connection.client.type !== 'other' || connection.from === connection.src),
   )
   const viaVips = recent.flatMap((connection) =>
@@ -62,19 +85,22 @@ export function previewedConnections(
       .flatMap((balancer) => publishedVips(balancer, connection))
       .map((vip) => ({ ...connection, dst: vip.address, port: vip.port || connection.port })),
   )
-  const all = [...recent, ...viaVips].map(summaryOf)
+  // The latest line of a connection comes first.
+  const talks = [...groupBy([...recent, ...viaVips].map(talkOf), keyOf).values()]
   // The simulation ends at the uplink, so it misses the second leg of a connection to a published port.
   const ownersOf = ownerFinder(containers)
   const hasSecondLeg = recent.some(
     ({ server, dst }) => server.type === 'container' && ownersOf(dst).length === 0,
   )
-  // The simulation has no resolved addresses, so it denies the connections that a DNS entry allows.
-  const hasDnsEntry = recent.some(
-    ({ server, dnsNames, allowedBy }) => server.type !== 'outside' && dnsNames && allowedBy,
-  )
+  const gapped = gaps.filter((gap) => isRecent(gap) && !gap.isOfDenials)
+  const hosts = new Set([...incompleteHosts, ...gapped.flatMap(({ host }) => host ?? [])])
+  const phrases = [
+    hosts.size > 0 && `Connections that are missing from the record of ${[...hosts].join(', ')}`,
+    hasSecondLeg && 'The way from a published port to its server, if the client is a container',
+    recent.some(isMerged) && 'Rules for single addresses among the many peers of a public port',
+  ]
   return {
-    talks: [...new Map(all.map((item) => [Object.values(item).join(), item])).values()],
-    isPartial:
-      hasSecondLeg || hasDnsEntry || connections.some(isMerged) || incompleteHosts.length > 0,
+    talks: talks.flatMap((same) => same.find(({ hasPassed }) => hasPassed) ?? same.slice(0, 1)),
+    unchecked: phrases.filter((phrase) => phrase !== false),
   }
 }

@@ -29,6 +29,7 @@ import { marked, referrers } from '../../topology/referrers.ts'
 import { isOfServicePort } from '../../topology/service-port.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { vtepName } from '../../topology/vtep.ts'
+import { freeAddressesOf } from './free-addresses.ts'
 import { rulesByChain } from './policy.ts'
 import { formatPublished } from './published.ts'
 import { describeRule, isCatchAll } from './rule-text.ts'
@@ -157,6 +158,7 @@ function listNetworks(reader: Reader, names: Names, hostId: string): readonly Ne
       name: bridgeName(reader, names, id, networks),
       subnets: distinct(subnets.map(({ subnet }) => subnet)),
       gateways: distinct(subnets.flatMap(({ gateway }) => (gateway ? addressOf(gateway) : []))),
+      freeAddresses: networks[0] ? freeAddressesOf(reader, networks[0]) : [],
       routers: distinct(gatewaysOn(id).map(({ router }) => router)).map((router) =>
         routerRef(reader, names, router),
       ),

@@ -7,10 +7,10 @@ import { displayName, type Names } from '../../names/names.ts'
 import { describeProblems } from '../../problems/index.ts'
 import type { LoopCounters } from '../../runtime/loop.ts'
 import type { Scope } from '../../runtime/scope.ts'
-import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import { shownCondition, stateOf } from '../../topology/member-view.ts'
 import { referrers } from '../../topology/referrers.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { freeAddressesOf } from '../inspect/free-addresses.ts'
 import type { StatusDependencies } from './collect.ts'
 import type { StatusSections } from './status.ts'
 
@@ -227,26 +227,14 @@ function measureTopology(dependencies: MetricsDependencies): readonly Measured[]
 }
 
 function freeAddresses(reader: Reader, names: Names, host: string): readonly Sample[] {
-  const taken = new Map<string | undefined, string[]>(
-    reader.list('network').map(({ bridge }) => [bridge, []]),
-  )
-  for (const { network, address } of reader.list('endpoint'))
-    if (address !== undefined) taken.get(reader.get('network', network)?.bridge)?.push(address)
   const localNetworks = reader.list('network').filter((network) => (network.host ?? host) === host)
-  return localNetworks.flatMap(({ id, bridge, subnets }) =>
-    subnets.flatMap(({ subnet, gateway = '' }): Sample[] => {
-      const block = parseBlock(subnet)
-      if (block === undefined) return []
-      const addresses = [gateway, ...(taken.get(bridge) ?? [])].flatMap(
-        (cidr) => parseAddress(cidr.split('/')[0] ?? '') ?? [],
-      )
-      // The network and broadcast addresses are not assignable.
-      const free =
-        Number(block.last - block.first) -
-        1 -
-        addresses.filter((address) => blockHas(block, address)).length
-      return [[{ network: networkNameOf(reader, names, id), subnet }, Math.max(0, free)]]
-    }),
+  return localNetworks.flatMap((network) =>
+    freeAddressesOf(reader, network).map(
+      ({ subnet, count }): Sample => [
+        { network: networkNameOf(reader, names, network.id), subnet },
+        count,
+      ],
+    ),
   )
 }
 

@@ -47,7 +47,7 @@ test('a read token may ask for a plan, but not amend a list', (t) => {
   const check = requireToken(() => [{ digest: digestOf('token'), scope: 'read' }])
   const post = (path: string) => () => {
     const request = { method: 'POST', path, headers: { authorization: 'Bearer token' } }
-    check(request as Request, {} as Response, () => {})
+    check(request as Request, { locals: {} } as Response, () => {})
   }
   for (const path of ['/policy/plan', '/console/policies']) t.notThrows(post(path))
   t.throws(post('/policy/amend'), { code: 'FORBIDDEN' })

@@ -7,7 +7,7 @@ import { spawn, spawnSync } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import test, { type ExecutionContext } from 'ava'
+import test from 'ava'
 import axe from 'axe-core'
 import type { Browser, Page } from 'playwright-core'
 import type { ContainerDetails, ContainerSummary } from '../../../api/inspect-view.ts'
@@ -15,6 +15,7 @@ import { freePort } from '../../driver/free-port.ts'
 import { fixture } from '../../fixture.ts'
 import { DockerCluster } from '../../lab/cluster/docker-hosts.ts'
 import { forwardPort, openBrowser } from '../../lab/console/browser.ts'
+import { Tab } from '../../lab/console/tab.ts'
 import { serviceFlags } from '../../lab/docker/replicas.ts'
 import { type Engine, hostAddress } from '../../lab/engine.ts'
 import { Secrets } from '../../lab/etcd/etcd-secure.ts'
@@ -71,10 +72,12 @@ const answers = async (place: string, waitS = 2) =>
   (
     await m1.exec('web', 'timeout', String(waitS), 'wget', '-qO-', `http://${place}`)
   ).stdout.includes('hello')
-const go = (name: string) => page.getByRole('navigation').getByRole('link', { name }).click()
-const press = (name: string) => page.getByRole('button', { name, exact: true }).click()
-const shows = (t: ExecutionContext, pattern: RegExp, where = 'main') =>
-  eventually(t, () => page.locator(where).innerText(), pattern, 60_000)
+const go = (name: string) => new Tab(page).go(name)
+const press = (name: string) => new Tab(page).press(name)
+const apply = () => new Tab(page).apply()
+const shows: Tab['shows'] = (...all) => new Tab(page).shows(...all)
+const submit: Tab['submit'] = (...all) => new Tab(page).submit(...all)
+const previews: Tab['previews'] = (...all) => new Tab(page).previews(...all)
 
 const signIn = fixture(async () => {
   await page.goto(url.href)
@@ -100,34 +103,9 @@ const addSwitch = fixture(async () => {
   )
 })
 
-async function submit(name: string, fields: Readonly<Record<string, string>>): Promise<void> {
-  const form = page.locator(`form[aria-label="${name}"]`)
-  await form.waitFor({ state: 'attached' })
-  if (!(await form.isVisible())) await form.locator('xpath=../summary').click()
-  for (const [label, text] of Object.entries(fields))
-    await form.getByLabel(label, { exact: true }).fill(text)
-  await page.keyboard.press('Enter')
-}
-
 async function picture(name: string, tab = page): Promise<void> {
   const folder = process.env.PICTURES
   if (folder) await tab.screenshot({ path: `${folder}/${name}.png`, fullPage: true })
-}
-
-async function apply(): Promise<void> {
-  await press('Apply')
-  await page.locator('dialog').waitFor({ state: 'detached' })
-}
-
-/** Presses a button until its preview matches. Other hosts report their connections every few seconds. */
-function previews(t: ExecutionContext, button: string, pattern: RegExp): Promise<string> {
-  const preview = async () => {
-    if (await page.locator('dialog').isVisible()) await press('Cancel')
-    await press(button)
-    await page.getByRole('status').waitFor()
-    return await page.locator('dialog').innerText()
-  }
-  return eventually(t, preview, pattern, 60_000)
 }
 
 test.before(async (t) => {
@@ -337,7 +315,7 @@ test.serial('a change by the command line appears without a reload, unless pause
   await witness.getByRole('navigation').getByRole('link', { name: 'Networks' }).click()
   await cli('delete bridge lab')
   await eventually(t, () => witness.locator('main').innerText(), /2 networks/)
-  await shows(t, /Shown as of.*3 networks/s)
+  await shows(t, /Paused. Shown as of.*3 networks/s, 'main.stale')
   await press('Resume')
   await shows(t, /2 networks/)
 })
@@ -348,7 +326,10 @@ test.serial('hosts, tunnels and switches; problems come first, and names stay te
   const labels = ['security-groups=missing', '<img>'].map((text) => `--label=org.midonet.${text}`)
   await m2.sleeper('odd', 'front', ...labels)
   await go('Hosts')
-  await shows(t, /m2\s+running\s+192.168.77.2\s+off\s+\S+\s+ebpf\s+etcd.*m2\s+m1\s+up/s)
+  await shows(
+    t,
+    /m2\s+running, \d problems\s+192.168.77.2\s+off\s+\S+\s+ebpf\s+etcd.*m2\s+m1\s+up/s,
+  )
   await shows(t, /rack1\s+connected to m\d\s+1\s+0 learned, 3 advertised\s+it has no port swp9/)
   await go('Overview')
   await shows(t, /3 problems.*m2: container odd: label org.midonet.<img> has no effect/s)
@@ -367,7 +348,7 @@ test.serial(
   async (t) => {
     await signIn()
     await go('Groups')
-    await shows(t, /store\s+1 member: db\s+Inbound.*Outbound.*accept everything/s)
+    await shows(t, /store\s+1 member: db\s.*Inbound.*Outbound.*accept everything/s)
     t.notRegex(await page.locator('main').innerText(), /store-out/)
     const add = (fields: Record<string, string>) => submit('Add an inbound rule to store', fields)
     for (const [Ports, From, problem] of [
@@ -382,7 +363,7 @@ test.serial(
     await add({ From: '10.7.0.0/33' })
     await shows(t, /must be an IPv4 or IPv6 network/, 'dialog')
     t.true(await page.getByRole('button', { name: 'Apply' }).isDisabled())
-    await press('Cancel')
+    await press('Close')
     await deny()
     await add({ Ports: 'all', From: 'anywhere' })
     await previews(
@@ -503,9 +484,8 @@ test.serial('members follow their service, and the VIP of a label is read-only',
     /app-1 active[^/]*?follows app\s+Remove\s+app-1 active/,
   )
   await submit('Publish tcp 203.0.113.9:80', { 'Host port': '8443' })
-  await press('Apply')
   await shows(t, /host port 8443\/tcp is in use by process/, 'dialog')
-  await press('Cancel')
+  await press('Close')
   await m2.sleeper('late', 'front', '-p', '8099:80')
   t.teardown(() => m2.docker('rm', '-f', 'late'))
   await m1.sleeper(
@@ -568,9 +548,15 @@ test.serial(
     await submit('Sign in', { Token: 'w'.repeat(32) })
     await shows(t, /token is not valid/)
     await submit('Sign in', { Token: readToken })
-    await press('Remove accept tcp 80')
-    await press('Apply')
-    await shows(t, /this token is read-only/, 'dialog')
+    await shows(t, /accept tcp 80/)
+    const controls = page.locator('main :is(button, form)')
+    t.is(await controls.count(), 0)
+    await page.goto(`https://${underlayOf(1)}:8443/#/balancers`)
+    await shows(t, /^Load balancers/)
+    t.is(await controls.count(), 0)
+    const headers = { authorization: `Bearer ${readToken}` }
+    const apply = await page.request.post(new URL('/console/apply', page.url()).href, { headers })
+    t.is(apply.status(), 403)
   },
 )
 

@@ -12,6 +12,7 @@ export const jobs: readonly Job[] = [
     needs: ['console-packages'],
   },
   { files: ['system/agent/console'], shards: ['features'], needs: ['console-packages'] },
+  { files: ['system/agent/console-changes'], shards: ['features'], needs: ['console-packages'] },
   { files: ['system/agent/console-map'], shards: ['features'], needs: ['console-packages'] },
   { files: ['system/agent/environment'], shards: ['features'] },
   { files: ['system/agent/full-disk'], shards: ['faults'] },

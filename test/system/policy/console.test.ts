@@ -86,6 +86,20 @@ test.serial('a container shows its lists and its mode, and is found by an entry'
   )
 })
 
+test.serial('a preview checks the connections that a DNS entry allows', async (t) => {
+  const [{ id } = {}] = await engine.objects('router')
+  const drop = { chain: 'c', position: 1, action: { kind: 'drop' } }
+  const operations = [
+    { op: 'create', kind: 'chain', value: { id: 'c' } },
+    { op: 'create', kind: 'rule', value: { ...drop, condition: { dst: { is: '44.1.0.0/16' } } } },
+    { op: 'patch', kind: 'router', id, value: { inboundChain: 'c' } },
+  ]
+  t.like(await engine.post('/console/preview', { operations }), {
+    unchecked: [],
+    lost: [{ from: 'app', to: 'api.example.com', port: 80 }],
+  })
+})
+
 test.serial('the map has a box for each domain', async (t) => {
   await open('map?filter=example.com')
   const boxes = async () => (await page.locator('svg .name').allTextContents()).sort()
