@@ -1,7 +1,18 @@
 /** Downloads of Debian packages of any release and architecture. Nothing is installed on the build host. */
-import { mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { resolve } from 'node:path'
 import { run } from './command.ts'
 import { PackagingError } from './error.ts'
+
+/** Debian's archives, each with the label in its Release files and the variable that overrides its address. */
+const archives = {
+  main: { label: 'Debian', variable: 'DEBIAN_ARCHIVE', usual: 'http://deb.debian.org/debian' },
+  security: {
+    label: 'Debian-Security',
+    variable: 'DEBIAN_SECURITY_ARCHIVE',
+    usual: 'http://deb.debian.org/debian-security',
+  },
+} as const
 
 /** The origin of packages. */
 export interface PackageSource {
@@ -9,7 +20,7 @@ export interface PackageSource {
   readonly suite: string
   /** The default is that of the build host. */
   readonly architecture?: string
-  /** Includes the release's security updates, if the build host has an archive for those. */
+  /** Includes the release's security updates. The download fails if they are unavailable. */
   readonly withSecurity?: boolean
 }
 
@@ -20,48 +31,82 @@ export function downloadPackages(
   packages: readonly string[],
 ): readonly string[] {
   const install = ['install', '-y', '--download-only', '--no-install-recommends']
-  run('apt-get', [...install, ...packages], { env: openIndex(work, source) })
+  run('apt-get', [...install, ...packages, ...openIndex(work, source)])
   return downloadedIn(work)
 }
 
-/** Downloads the index of a release below `work`, and returns the environment for apt. @throws PackagingError */
+/** Downloads and verifies the index of a release below `work`, and returns apt's options. @throws PackagingError */
 export function openIndex(
   work: string,
   { suite, architecture, withSecurity = false }: PackageSource,
-): Readonly<Record<string, string>> {
+): readonly string[] {
+  const keyring = findKeyring()
   mkdirSync(`${work}/lists/partial`, { recursive: true })
   mkdirSync(`${work}/cache/archives/partial`, { recursive: true })
+  mkdirSync(`${work}/empty`, { recursive: true })
   // An empty status makes apt download every dependency.
   writeFileSync(`${work}/status`, '')
-  const security = withSecurity ? findArchive('debian-security') : undefined
+  const main = debianArchive()
   const sources = [
-    `${debianArchive()} ${suite}`,
+    `${main} ${suite}`,
     // Experimental has only additions to unstable.
-    ...(suite === 'experimental' ? [`${debianArchive()} sid`] : []),
-    ...(security === undefined ? [] : [`${security} ${suite}-security`]),
+    ...(suite === 'experimental' ? [`${main} sid`] : []),
+    ...(withSecurity ? [`${debianArchive('security')} ${suite}-security`] : []),
   ]
-  const key = '/usr/share/keyrings/debian-archive-keyring.gpg'
-  const entries = sources.map((source) => `deb [signed-by=${key}] ${source} main\n`)
+  const entries = sources.map((source) => `deb [signed-by=${keyring}] ${source} main\n`)
   writeFileSync(`${work}/sources.list`, entries.join(''))
   const settings = {
     'Dir::Etc::sourcelist': `${work}/sources.list`,
-    'Dir::Etc::sourceparts': '-',
+    'Dir::Etc::sourceparts': `${work}/empty`,
+    // A pin of the host could hide a security update.
+    'Dir::Etc::preferences': `${work}/empty/preferences`,
+    'Dir::Etc::preferencesparts': `${work}/empty`,
     'Dir::State::lists': `${work}/lists`,
     'Dir::State::status': `${work}/status`,
     'Dir::Cache': `${work}/cache`,
     'APT::Sandbox::User': 'root',
-    ...(suite === 'experimental' && { 'APT::Default-Release': suite }),
+    // The host may accept unsigned archives, and an option of a source cannot override that.
+    'Acquire::AllowInsecureRepositories': 'false',
+    'Acquire::AllowWeakRepositories': 'false',
+    'APT::Get::AllowUnauthenticated': 'false',
+    'APT::Default-Release': suite === 'experimental' ? suite : '',
     ...(architecture && {
       'APT::Architecture': architecture,
-      'APT::Architectures::': architecture,
+      'APT::Architectures': architecture,
     }),
   }
   const lines = Object.entries(settings).map(([name, value]) => `${name} "${value}";\n`)
-  writeFileSync(`${work}/apt.conf`, lines.join(''))
-  const env = { APT_CONFIG: `${work}/apt.conf` }
-  // Without the option, an unreachable archive looks like an empty one.
-  run('apt-get', ['update', '--error-on=any'], { env })
-  return env
+  // The host's hooks are meant for its own index.
+  writeFileSync(`${work}/apt.conf`, `#clear APT::Update;\n${lines.join('')}`)
+  // apt reads this file after those of the host, whose proxy and credentials still apply.
+  const options = ['--config-file', `${work}/apt.conf`]
+  try {
+    // Without the option, an unreachable archive looks like an empty one.
+    run('apt-get', ['update', '--error-on=any', '--quiet', ...options])
+  } catch (error) {
+    if (!(error instanceof PackagingError) || error.code !== 'COMMAND') throw error
+    const remedy = /NO_PUBKEY|EXPKEYSIG|is not signed/.test(error.message)
+      ? `the keyring ${keyring} cannot verify Debian ${suite}, and may be outdated; ${newerKeyring}`
+      : `the build needs Debian ${suite}; to use another mirror, set ${archives.main.variable}` +
+        (withSecurity ? `, and ${archives.security.variable} for the security updates` : '')
+    throw new PackagingError('COMMAND', `${error.message}\n${remedy}`, { cause: error })
+  }
+  return options
+}
+
+const newerKeyring =
+  'install the current package from https://packages.debian.org/stable/debian-archive-keyring, ' +
+  'or set DEBIAN_KEYRING to the path of its keyring'
+
+function findKeyring(): string {
+  const given = process.env.DEBIAN_KEYRING
+  const keyring = resolve(given || '/usr/share/keyrings/debian-archive-keyring.gpg')
+  if (existsSync(keyring)) return keyring
+  throw new PackagingError(
+    'MISSING',
+    `the keyring ${keyring}, which verifies Debian's packages, does not exist; ` +
+      `${given ? 'correct DEBIAN_KEYRING, or unset it and ' : ''}run: apt-get install debian-archive-keyring`,
+  )
 }
 
 /** Deletes the index below `work`, which is larger than the packages. */
@@ -93,17 +138,16 @@ export function downloadedIn(work: string): readonly string[] {
   return names.sort().map((name) => `${work}/cache/archives/${name}`)
 }
 
-/** Returns the address of the Debian archive that the build host uses. @throws PackagingError */
-export function debianArchive(): string {
-  const found = findArchive('debian')
-  if (found !== undefined) return found
-  throw new PackagingError(
-    'MISSING',
-    'apt knows no Debian archive; name one in /etc/apt/sources.list and run apt-get update',
-  )
-}
-
-function findArchive(name: string): string | undefined {
-  const lines = run('apt-get', ['indextargets', '--format', '$(REPO_URI)', 'Component: main'])
-  return lines.split('\n').find((line) => line.replace(/\/$/, '').endsWith(`/${name}`))
+/** Returns the address of an archive: the variable's, the build host's, or Debian's own. @throws PackagingError */
+export function debianArchive(kind: keyof typeof archives = 'main'): string {
+  const { label, variable, usual } = archives[kind]
+  const given = process.env[variable]
+  if (given && !/^[a-z][a-z+]*:\/\S+$/.test(given))
+    throw new PackagingError('INVALID', `${variable} is not a valid address; write it as ${usual}`)
+  if (given) return given
+  // An address proves nothing: a cloud image names a list of mirrors, and a vendor's address may end in /debian.
+  const filter = ['Origin: Debian', `Label: ${label}`, 'Component: main']
+  const found = run('apt-get', ['indextargets', '--format', '$(REPO_URI)', ...filter]).split('\n')
+  // An installation medium has the same origin and label, but only one release.
+  return found.find((address) => address !== '' && !address.startsWith('cdrom:')) ?? usual
 }

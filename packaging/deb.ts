@@ -13,12 +13,14 @@ import { loadProgram } from '../cli/midonet/main.ts'
 import { run, runAsProgram } from './command.ts'
 import { documents, npmComponents, putNode, writeComponents } from './components.ts'
 import { compress, documentsOf, maintainer, packDeb, writeFiles } from './dpkg.ts'
+import { glibcOf, isTooNew } from './elf.ts'
+import { PackagingError } from './error.ts'
 import { fetchEtcd, putEtcd } from './etcd.ts'
 import { manualPage } from './manual.ts'
 import { type BuildOptions, parseWords } from './options.ts'
-import { about, built, project } from './project.ts'
+import { about, built, cache, project } from './project.ts'
 import { putAgent } from './rootfs.ts'
-import { fetchModules, fetchNode, glibcMin } from './source.ts'
+import { fetchModules, fetchNode } from './source.ts'
 import { findTarget, type Target, targets } from './target.ts'
 import { copyFile, copyTree, filesBelow, normalize } from './tree.ts'
 import { unmanagedFiles } from './unmanaged.ts'
@@ -109,13 +111,20 @@ function madeFiles(): Readonly<Record<string, string | Buffer>> {
 }
 
 function controlOf({ name }: Target, root: string): string {
-  const size = filesBelow(root).reduce((sum, path) => sum + statSync(join(root, path)).size, 0)
+  const files = filesBelow(root).map((path) => join(root, path))
+  const size = files.reduce((sum, file) => sum + statSync(file).size, 0)
+  const glibc = glibcOf(files)
+  if (isTooNew(glibc))
+    throw new PackagingError(
+      'INVALID',
+      `a bundled program needs glibc ${glibc}, which a supported system lacks; remove ${cache} and build again`,
+    )
   return `Package: midonet
 Version: ${about().version}
 Architecture: ${name}
 Maintainer: ${maintainer}
 Installed-Size: ${Math.ceil(size / 1024)}
-Depends: libc6 (>= ${glibcMin}), libstdc++6, init-system-helpers (>= 1.54), nftables, iptables, passwd
+Depends: libc6 (>= ${glibc}), libstdc++6, init-system-helpers (>= 1.54), nftables, iptables, passwd
 Suggests: docker.io | docker-ce, frr, iproute2
 Section: net
 Priority: optional

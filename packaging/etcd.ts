@@ -4,9 +4,10 @@ import { join } from 'node:path'
 import { type Control, openIndex, parseControl, sourceOf } from './apt.ts'
 import { run } from './command.ts'
 import { type Component, debianSource } from './components.ts'
+import { isTooNew } from './elf.ts'
 import { PackagingError } from './error.ts'
 import { cache } from './project.ts'
-import { fillOnce, glibcMin, workOf } from './source.ts'
+import { downloadOnce, workOf } from './source.ts'
 import type { Target } from './target.ts'
 import { copyFile, copyTree, findIn } from './tree.ts'
 
@@ -15,7 +16,9 @@ import { copyFile, copyTree, findIn } from './tree.ts'
  * because a cluster can neither skip one nor return from one.
  */
 const release = { minor: 5, leastPatch: 26 } as const
-const searchedSuites = ['forky', 'sid', 'trixie']
+/** Testing and unstable get their security updates as ordinary versions. */
+const rollingSuites = ['forky', 'sid']
+const searchedSuites = [...rollingSuites, 'trixie']
 
 /** The flag that builds a package for single hosts. */
 export const withoutEtcd = '--without-etcd'
@@ -29,16 +32,15 @@ export function obstacleOf({
   if (Number(minor) !== release.minor || Number(patch) < release.leastPatch)
     return version === '' ? 'has none' : `has ${version}`
   // The Debian package runs etcd with the host's C library.
-  const [, glibc = glibcMin] = /libc6 \(>= ([\d.]+)/.exec(depends) ?? []
-  const isTooNew = glibc.localeCompare(glibcMin, 'en', { numeric: true }) > 0
-  return isTooNew ? `has one that needs glibc ${glibc}` : undefined
+  const [, glibc = '0'] = /libc6 \(>= ([\d.]+)/.exec(depends) ?? []
+  return isTooNew(glibc) ? `has one that needs glibc ${glibc}` : undefined
 }
 
 /** Returns the folder for `putEtcd`. A release avoids the shared cache, which may be old. @throws PackagingError */
 export function fetchEtcd(target: Target, isRelease: boolean): string {
   const name = `bundled-etcd-3.${release.minor}-${target.name}`
   const folder = join(isRelease ? workOf(target) : cache, name)
-  fillOnce(folder, (work) => downloadEtcd(work, target))
+  downloadOnce(folder, (work) => downloadEtcd(work, target))
   return folder
 }
 
@@ -68,19 +70,19 @@ export function downloadEtcd(
 /** One release's packages, without their dependencies. */
 class Archive {
   readonly #work: string
-  readonly #env: Readonly<Record<string, string>>
+  readonly #options: readonly string[]
 
   constructor(work: string, suite: string, target: Target) {
     this.#work = work
-    this.#env = openIndex(work, { suite, architecture: target.name })
+    const withSecurity = !rollingSuites.includes(suite)
+    this.#options = openIndex(work, { suite, architecture: target.name, withSecurity })
   }
 
   /** Returns the packages that match one of apt's patterns. */
   find(pattern: string): readonly Control[] {
-    const options = { env: this.#env }
-    const names = run('apt', ['list', pattern], options).match(/^[^/\s]+(?=\/)/gm)
+    const names = run('apt', ['list', pattern, ...this.#options]).match(/^[^/\s]+(?=\/)/gm)
     if (names === null) return []
-    return run('apt-cache', ['show', '--no-all-versions', ...names], options)
+    return run('apt-cache', ['show', '--no-all-versions', ...names, ...this.#options])
       .trim()
       .split('\n\n')
       .map(parseControl)
@@ -89,7 +91,7 @@ class Archive {
   /** Unpacks packages into one folder, and returns it. */
   extract(packages: readonly string[]): string {
     const cwd = this.#work
-    run('apt-get', ['download', ...packages], { cwd, env: this.#env })
+    run('apt-get', ['download', ...packages, ...this.#options], { cwd })
     for (const file of readdirSync(cwd))
       if (file.endsWith('.deb')) run('dpkg-deb', ['-x', file, 'root'], { cwd })
     return join(cwd, 'root')

@@ -11,6 +11,7 @@ import {
   readFileSync,
   renameSync,
   rmSync,
+  statSync,
 } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { discardIndex, downloadedIn, downloadPackages } from './apt.ts'
@@ -37,8 +38,8 @@ const suite = 'trixie'
 /** The programs that the agent runs, the libraries of Node.js, and the license texts. apt adds their dependencies. */
 const debianPackages = ['nftables', 'iptables', 'libstdc++6', 'base-files']
 
-/** The oldest C library on which the Debian package runs, which is that of Debian 12. */
-export const glibcMin = '2.36'
+/** The age from which downloaded Debian packages are reported. */
+const staleMs = 7 * 24 * 3_600_000
 
 /** The bundled Node.js release: npm's packages of the official builds, pinned by hash. */
 export const nodeRelease: {
@@ -57,7 +58,7 @@ export function workOf({ name }: Target): string {
  */
 export function openSource(target: Target, isRelease: boolean): Source {
   const folder = join(isRelease ? workOf(target) : cache, `programs-${suite}-${target.name}`)
-  fillOnce(folder, (work) => {
+  downloadOnce(folder, (work) => {
     const source = { suite, architecture: target.name, withSecurity: true }
     for (const file of downloadPackages(join(work, 'apt'), source, debianPackages))
       run('dpkg-deb', ['-x', file, join(work, 'root')])
@@ -68,6 +69,17 @@ export function openSource(target: Target, isRelease: boolean): Source {
     node: fetchNode(target),
     packages: downloadedIn(join(folder, 'apt')),
   }
+}
+
+/** Like `fillOnce`, for Debian packages. It keeps old ones, so that a build is repeatable, but warns about them. */
+export function downloadOnce(folder: string, fill: (work: string) => void): void {
+  fillOnce(folder, fill)
+  const { mtime } = statSync(folder)
+  if (Date.now() - mtime.getTime() < staleMs) return
+  console.error(
+    `midonet: warning: the Debian packages in ${folder} are from ${mtime.toISOString().slice(0, 10)}, and may lack ` +
+      'security updates; remove the folder and build again',
+  )
 }
 
 /** Creates a folder unless it exists. The rename keeps a partial download from builds that run at the same time. */

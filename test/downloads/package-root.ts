@@ -2,7 +2,7 @@
  * Programs of other Debian releases: packages and their dependencies in a folder that serves as a root
  * for `chroot`. Nothing of them is installed on this machine.
  */
-import { existsSync, mkdirSync, rmSync, symlinkSync } from 'node:fs'
+import { existsSync, mkdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs'
 import { debianArchive, downloadPackages } from '../../packaging/apt.ts'
 import { run } from '../../packaging/command.ts'
 import { installPackages } from './packages.ts'
@@ -49,5 +49,11 @@ export function installRoot(root: string, suite: string, packages: readonly stri
     `--include=${packages.join()}`,
     ...(expiry === '' ? [] : [`--aptopt=${expiry}`]),
   ]
-  run('mmdebstrap', [...options, suite, root, debianArchive()])
+  run('mmdebstrap', [...options, suite, root, firstMirrorOf(debianArchive())])
+}
+
+/** The new root keeps the address, but lacks the host's list of mirrors. */
+export function firstMirrorOf(archive: string): string {
+  const [, list] = /^mirror\+file:(.*?)\/?$/.exec(archive) ?? []
+  return (list && /^[^#\s]+/m.exec(readFileSync(list, 'utf8'))?.[0]) || archive
 }

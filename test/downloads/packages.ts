@@ -39,6 +39,7 @@ export const packageSets = {
   'resolver-packages': ['gcc', 'libc6-dev', 'musl-tools', 'nginx-light'],
   'wheel-packages': wheelPackages,
   lintian: ['lintian'],
+  'signing-packages': ['gpg', 'gpg-agent'],
   'ipv6-clients': ['isc-dhcp-client', 'ndisc6'],
   'container-packages': ['slirp4netns', 'systemd-container'],
   'arm64-emulator': ['qemu-user-static'],

@@ -8,6 +8,7 @@ const ofMachine = [
   /^(PATH|HOME|USER|LOGNAME|LANG|TERM|TMPDIR|XDG_CACHE_HOME)$/,
   /^(NODE_EXTRA_CA_CERTS|SSL_CERT_(FILE|DIR)|GIT_SSL_CAINFO|(CURL|REQUESTS)_CA_BUNDLE)$/,
   /^((https?|no)_proxy|PIP_(CERT|INDEX_URL))$/i,
+  /^DEBIAN_(ARCHIVE|SECURITY_ARCHIVE|KEYRING)$/,
   /^npm_config_(registry|cache|cafile|userconfig|proxy|https_proxy|noproxy)$/i,
 ]
 

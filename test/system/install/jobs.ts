@@ -10,6 +10,11 @@ export const jobs: readonly Job[] = [
   { files: ['system/install/small-host'], shards: ['install'], needs: ['conda-compose'] },
   { files: ['system/install/plugin-build'], shards: ['features'], needs: ['plugin'] },
   { files: ['system/install/deb-build'], shards: ['install'], isOnline: true },
+  {
+    files: ['system/install/build-host'],
+    shards: ['install'],
+    needs: ['plugin', 'signing-packages'],
+  },
   { files: ['system/install/package'], shards: ['install'], isOnline: true },
   { files: ['system/install/bare'], match: ['Debian bookworm*'], shards: ['install'], needs },
   { files: ['system/install/bare'], shards: ['optional'], needs },
