@@ -14,6 +14,7 @@ import { openLinks } from '../datapath/linux/rtnetlink.ts'
 import { sandboxLinks } from '../driver/container/sandbox-links.ts'
 import type { ContainerAccess } from '../driver/driver.ts'
 import { type DockerClient, openDocker } from '../driver/engine/docker.ts'
+import { reachSandbox } from '../driver/engine/dockerd.ts'
 import { sandboxReader } from '../driver/reconcile/sandbox-reader.ts'
 import type { GatewayDependencies } from '../gateway/gateway.ts'
 import { runCommand } from '../gateway/host/exec.ts'
@@ -38,7 +39,7 @@ export function openPlatform(scope: Scope, { dockerSocket, managedSocket }: Sett
   // Docker mounts the host's /run and /var/lib under /host in a managed plugin.
   const root = managedSocket === undefined ? '' : '/host'
   const pathOf = (path: string) => path.replace(/^(\/var)?\/run\//, `${root}/run/`)
-  const enter = <T>(path: string, work: () => T) => inNamespace(pathOf(path), work)
+  const enter = <T>(path: string, work: () => T) => inNamespace(pathOf(reachSandbox(path)), work)
   return {
     links: scope.own(monitorLinks()),
     client: openDocker(dockerSocket),

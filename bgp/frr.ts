@@ -237,7 +237,12 @@ class Frr implements RoutingDaemon {
       first.code !== 0 && controlArgs.length > 0 && /option.*bfdctl/.test(first.stderr)
     const { code, stderr } = isUnsupported ? await launch() : first
     if (code === 0) return
-    throw new RoutingDaemonError('NOT_STARTED', `${name} failed to start: ${reasonOf(stderr)}`)
+    // A confined daemon reports a denial only to syslog.
+    const remedy = existsSync(`/etc/apparmor.d/${name}`)
+      ? `; if the kernel's log has a denial by AppArmor, allow ${dirname(folder)} in /etc/apparmor.d/abstractions/frr.d`
+      : ''
+    const message = `${name} failed to start: ${reasonOf(stderr)}${remedy}`
+    throw new RoutingDaemonError('NOT_STARTED', message)
   }
 
   /** Checks that the daemons can reach their directory after dropping privileges. @throws RoutingDaemonError */

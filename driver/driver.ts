@@ -136,7 +136,14 @@ export async function startDriver(scope: Scope, dependencies: DriverDependencies
   })
   new Takeovers(scope, state, liveness)
   const dns = new AttachmentNames(scope, state, sandboxes, liveness)
-  const engineDns = new EngineDns(scope, { store, host, docker, containers, dockerSocket })
+  const engineDns = new EngineDns(scope, {
+    store,
+    host,
+    docker,
+    containers,
+    dockerSocket,
+    isManaged,
+  })
   answerUnrouted(scope, { ...access, store, docker, containers, engineDns })
   const hasRemovedSandbox = findRemovedSandboxes(scope, state, docker, readSandbox)
   const reconciler = new Reconciler(scope, {

@@ -29,6 +29,8 @@ const program = await loadProgram()
 
 const home = 'usr/lib/midonet'
 const settings = 'etc/midonet/midonet.json'
+/** AppArmor's profiles of FRR include this folder. */
+const frrRules = 'etc/apparmor.d/abstractions/frr.d/midonet'
 
 /** Project files, keyed by their path in the package. */
 const copied = {
@@ -37,6 +39,7 @@ const copied = {
   'DEBIAN/postrm': 'packaging/debian/postrm',
   'usr/lib/systemd/system/midonet.service': 'packaging/debian/midonet.service',
   [settings]: 'packaging/debian/settings.jsonc',
+  [frrRules]: 'packaging/debian/apparmor-frr',
   'usr/share/lintian/overrides/midonet': 'packaging/debian/lintian-overrides',
   [`${documents}/README.md`]: 'README.md',
   [`${documents}/CHANGELOG.md`]: 'CHANGELOG.md',
@@ -106,7 +109,7 @@ function madeFiles(): Readonly<Record<string, string | Buffer>> {
     'usr/share/zsh/vendor-completions/_midonet': `${midonet('completion', 'zsh')}_midonet "$@"\n`,
     'usr/share/fish/vendor_completions.d/midonet.fish': midonet('completion', 'fish'),
     'usr/share/man/man1/midonet.1.gz': compress(manualPage(program, about().version)),
-    'DEBIAN/conffiles': `/${settings}\n`,
+    'DEBIAN/conffiles': `/${frrRules}\n/${settings}\n`,
   }
 }
 

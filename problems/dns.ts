@@ -18,6 +18,9 @@ export const dnsProblems = {
   'dns-forwarder-waiting': ({ container }: { container: string }) =>
     `the DNS forwarder does not answer builds and new containers until Docker lists container ${container}, which ` +
     'has an egress list and may be one of them; check that `docker ps` works',
+  'dns-upstream-unknown': ({ file }: { file: string }) =>
+    `the agent cannot find the process of dockerd, so it uses the DNS servers in ${file} even if dockerd has others; ` +
+    'set MIDONET_DNS_SERVERS, or start dockerd with its default pid file',
   'dns-upstream-missing': ({ file }: { file: string }) =>
     `${file} names no DNS server, so containers that use the DNS proxy or forwarder resolve no external names; ` +
     'add a nameserver line, or set MIDONET_DNS_SERVERS',

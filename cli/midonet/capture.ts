@@ -9,6 +9,7 @@ import { inNamespace } from '../../datapath/linux/namespace.ts'
 import { limits, PacketCapture } from '../../datapath/linux/packet-capture.ts'
 import { openLinks } from '../../datapath/linux/rtnetlink.ts'
 import { SystemCallError } from '../../datapath/linux/syscall.ts'
+import { reachSandbox } from '../../driver/engine/dockerd.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { CommandError } from './error.ts'
 import { pcapHeader, pcapRecord } from './pcap.ts'
@@ -57,7 +58,7 @@ function open(endpoint: Endpoint, path: string, what: string): PacketCapture {
   try {
     const hostEnd = openLinks().find(endpoint.interface ?? '')
     if (hostEnd === undefined) throw gone
-    return inNamespace(path, () => {
+    return inNamespace(reachSandbox(path), () => {
       // The path of a CNI namespace may contain a process id that has been reused.
       const link = openLinks()
         .list()
@@ -76,7 +77,7 @@ function open(endpoint: Endpoint, path: string, what: string): PacketCapture {
 
 function inodeOf(path: string): number | undefined {
   try {
-    return statSync(path).ino
+    return statSync(reachSandbox(path)).ino
   } catch {
     return undefined
   }

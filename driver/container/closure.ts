@@ -8,6 +8,7 @@ import { dockerResolver } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { errorMessage } from '../../values/error.ts'
 import type { InterfaceAddresses } from '../engine/docker.ts'
+import { usualSandboxFolders } from '../engine/dockerd.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { DriverError } from '../error.ts'
 import type { Sandboxes } from '../sandboxes.ts'
@@ -193,8 +194,9 @@ export class Closure {
     const taken = new Set(
       records.existing.flatMap(({ id, sandbox }) => (id !== container.id && sandbox) || []),
     )
-    const [example = container.sandbox ?? '/var/run/docker/netns/default'] = taken
-    for (const sandbox of links.list(dirname(example)))
+    const [example = container.sandbox] = taken
+    const folders = example === undefined ? usualSandboxFolders : [dirname(example)]
+    for (const sandbox of new Set(folders.flatMap((folder) => links.list(folder))))
       if (!taken.has(sandbox)) yield [sandbox, false]
   }
 

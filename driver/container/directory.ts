@@ -4,7 +4,7 @@
  * copy that Docker has stopped using. A container is therefore read only from a directory that is known to be in use.
  */
 import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { join } from 'node:path'
 import { parseTree } from 'jsonc-parser'
 import { z } from 'zod'
 import { readIfExists } from '../../files/file.ts'
@@ -14,6 +14,7 @@ import type { Scope } from '../../runtime/scope.ts'
 import { onEvent } from '../../runtime/trigger.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import { errorMessage, hasCode } from '../../values/error.ts'
+import { findPidFile } from '../engine/dockerd.ts'
 import { type DockerMirror, dockerProblem } from '../engine/mirror.ts'
 import { type Container, readContainer } from './record.ts'
 import type { ContainerRecords } from './records.ts'
@@ -141,10 +142,8 @@ export class DockerDirectory {
     return join(root, records.release?.rootDir ?? '/var/lib/docker', ...parts)
   }
 
-  /** dockerd writes its pid file once, before it starts any container. */
   #readRun(): number | undefined {
-    const pidFile = join(dirname(this.#dependencies.dockerSocket), 'docker.pid')
-    return this.#attempt(() => statSync(pidFile).mtimeMs)
+    return this.#attempt(() => findPidFile(this.#dependencies.dockerSocket)?.startedMs)
   }
 
   async #ask(): Promise<void> {

@@ -5,6 +5,7 @@
  * the container's record.
  */
 
+import { readlinkSync } from 'node:fs'
 import { readIfExists } from '../../files/file.ts'
 import { Emitter } from '../../runtime/emitter.ts'
 import type { Findings } from '../../runtime/health.ts'
@@ -16,6 +17,7 @@ import { resolvConf } from '../../topology/policy/dns-proxy.ts'
 import { groupsRestrictEgress } from '../../topology/policy/groups.ts'
 import { dnsProxyAddress } from '../../topology/policy/list.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { hasCode } from '../../values/error.ts'
 import type { Containers } from '../container/containers.ts'
 import type { Attachment, Container } from '../container/record.ts'
 import { type DaemonDns, readDaemonDns } from '../engine/daemon-dns.ts'
@@ -29,6 +31,8 @@ export interface EngineDnsDependencies {
   readonly host: string
   readonly docker: DockerMirror
   readonly dockerSocket: string
+  /** The managed plugin never sees the process of dockerd, and relies on its own settings. */
+  readonly isManaged?: boolean
   readonly containers: Pick<Containers, 'records' | 'inspections' | 'directory'>
 }
 
@@ -74,7 +78,11 @@ export class EngineDns {
 
   /** Reads the defaults of dockerd. */
   daemon(): DaemonDns {
-    return readDaemonDns(this.#dependencies.dockerSocket)
+    const { docker, dockerSocket, isManaged } = this.#dependencies
+    const read = readDaemonDns(dockerSocket)
+    const isFound = read.instance !== undefined || read.failure !== undefined
+    if (isFound || isManaged || docker.mayBeStarting || isPodman(dockerSocket)) return read
+    return { ...read, isInForce: false, isGuessed: true }
   }
 
   /** Returns the DNS servers of a container, which are those of dockerd unless it has its own. None if unknown. */
@@ -178,6 +186,16 @@ function isUnguardedMember(reader: Reader, id: string): boolean {
   const endpoint = reader.get('endpoint', id)
   if (endpoint === undefined || !groupsRestrictEgress(reader, endpoint.securityGroups)) return false
   return reader.get('network', endpoint.network)?.internal === false && !usesProxy(reader, endpoint)
+}
+
+/** The package podman-docker links Docker's socket to that of Podman, which has no dockerd. */
+function isPodman(socket: string): boolean {
+  try {
+    return readlinkSync(socket).endsWith('podman.sock')
+  } catch (error) {
+    if (hasCode(error, 'EINVAL', 'ENOENT')) return false
+    throw error
+  }
 }
 
 function mayHaveLoopbackServer(): boolean {

@@ -147,7 +147,9 @@ export class UpstreamServers {
       problems.push({ code: 'dns-query-unsent', reason: this.#shortage.reason })
     const isUsed = this.hasForwarder || clients.some((id) => this.of(id) === this.shared)
     if (setting.length > 0 || !isUsed) return problems
-    const { failure } = this.#readDaemon()
+    const { failure, isGuessed, servers: guessed } = this.#readDaemon()
+    if (isGuessed && guessed.length === 0)
+      problems.push({ code: 'dns-upstream-unknown', file: resolvConf })
     if (failure)
       problems.push({ code: 'file-read-failed', what: "Docker's DNS servers", ...failure })
     const { origin, servers } = this.#choose()

@@ -7,7 +7,7 @@ import { parseDockerArguments } from '../../cli/midonet/run/arguments.ts'
 import { checkExpected, formatDenial, isExpected } from '../../cli/midonet/run/denials.ts'
 import { selectedSocket } from '../../cli/midonet/run/engine.ts'
 import { parseServices } from '../../cli/midonet/run/invocation.ts'
-import { checkMounts } from '../../cli/midonet/run/mounts.ts'
+import { checkMounts, usualControlPaths } from '../../cli/midonet/run/mounts.ts'
 import { OutputFile } from '../../cli/midonet/run/output-file.ts'
 import { proxiesIn } from '../../cli/midonet/run/proxy.ts'
 import { checkOptions } from '../../cli/midonet/run/refusals.ts'
@@ -181,4 +181,15 @@ test('a job cannot redirect or forge its report', (t) => {
   symlinkSync(`${path}.moved`, path)
   t.throws(() => replaced.write('true'), { message: /removed or replaced/ })
   t.throws(() => new OutputFile('--report', path), { message: /symbolic link/ })
+})
+
+test("midonet run refuses the control files of Docker's snap", async (t) => {
+  const dependencies = { controlPaths: usualControlPaths, volumeOptions: async () => undefined }
+  for (const path of ['/run/snap.docker/containerd', '/run/snapd.socket', '/var/snap/docker'])
+    await t.throwsAsync(
+      checkMounts(parseDockerOptions(['-v', `${path}:/x`, 'node']), dependencies),
+      {
+        message: /it exposes \/\S*snap/,
+      },
+    )
 })

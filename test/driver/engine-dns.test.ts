@@ -28,6 +28,12 @@ test('the settings of dockerd come from its flags and its file', (t) => {
   t.false(read().isInForce)
   t.not(read().instance, instance)
   t.not(read().startedMs, startedMs)
+  // The snap has replaced a dockerd that was killed.
+  writeFileSync(join(dir, 'docker.pid'), '8')
+  utimesSync(join(dir, 'docker.pid'), 1, 1)
+  mkdirSync(join(dir, 'snap.docker'))
+  writeFileSync(join(dir, 'snap.docker/docker.pid'), '7')
+  t.like(read(), settings)
   writeFileSync(file, '{"dns": [')
   t.like(read(), { isInForce: false, failure: { file } })
 })

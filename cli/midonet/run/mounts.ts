@@ -25,6 +25,10 @@ export const usualControlPaths: readonly string[] = [
   '/run/dbus/system_bus_socket',
   '/var/lib/docker/containers',
   '/var/lib/docker/plugins',
+  '/run/snap.docker',
+  '/run/snapd.socket',
+  '/var/snap/docker/common/var-lib-docker/containers',
+  '/var/snap/docker/common/var-lib-docker/plugins',
   '/proc',
   '/sys',
 ]

@@ -44,8 +44,8 @@ export async function findUnreachable(
 }
 
 /**
- * Returns whether dockerd has given the proxy's address to a running container. The managed plugin has no other sign
- * of the setting.
+ * Returns whether dockerd has given the proxy's address to a running container. An agent that cannot read the
+ * settings of dockerd has no other sign of them.
  */
 export async function hasInherited(core: Dependencies): Promise<boolean> {
   const { store, docker } = core

@@ -98,9 +98,15 @@ class Control {
   get state(): DnsForwarderStatus['state'] | undefined {
     const { servers, isInForce } = this.#daemon
     if (this.#running === undefined) return undefined
-    if (!servers.includes(dnsProxyAddress)) return 'on'
+    if (this.#isUnknown || !servers.includes(dnsProxyAddress)) return 'on'
     if (servers[0] !== dnsProxyAddress) return 'not-first'
     return isInForce ? 'default' : 'pending'
+  }
+
+  /** Whether only the containers show which servers dockerd has. */
+  get #isUnknown(): boolean {
+    const { failure, isGuessed = false } = this.#daemon
+    return this.#core.settings.managedSocket !== undefined || failure !== undefined || isGuessed
   }
 
   #concerns(event: HostEvent): boolean {
@@ -143,9 +149,9 @@ class Control {
       await scope.close()
       throw error
     }
-    // The managed plugin must rely on its own setting.
-    const isManaged = this.#core.settings.managedSocket !== undefined
-    followOmitted(scope, this.#core, () => isManaged || this.state === 'default')
+    // Without the settings of dockerd, the agent must rely on its own.
+    const isDeclared = () => this.#isUnknown && this.#core.settings.dnsForwarder === 'on'
+    followOmitted(scope, this.#core, () => isDeclared() || this.state === 'default')
     if (isDamaged) this.#scope.health.recordRepair(`${dnsForwarderLink}: created again`)
   }
 
@@ -161,22 +167,19 @@ class Control {
     if (reason !== undefined) return [{ code: 'dns-forwarder-failed', reason }]
     const { servers, isInForce } = this.#daemon
     // Containers fall back to the other servers of dockerd.
-    const isOnlyServer =
-      this.#core.settings.managedSocket === undefined
-        ? isInForce && servers.join() === dnsProxyAddress
-        : await hasInherited(this.#core)
+    const isOnlyServer = this.#isUnknown
+      ? await hasInherited(this.#core)
+      : isInForce && servers.join() === dnsProxyAddress
     return isOnlyServer ? findUnreachable(this.#core) : []
   }
 
   async #checkOff(): Promise<readonly Problem[]> {
-    const { settings, links } = this.#core
-    const { servers, failure } = this.#daemon
+    const { links } = this.#core
     // The host may run another server at the address.
     if (links.addresses().some(({ cidr }) => cidr.startsWith(`${dnsProxyAddress}/`))) return []
-    const isNamed =
-      settings.managedSocket === undefined && failure === undefined
-        ? servers.includes(dnsProxyAddress)
-        : await hasInherited(this.#core)
+    const isNamed = this.#isUnknown
+      ? await hasInherited(this.#core)
+      : this.#daemon.servers.includes(dnsProxyAddress)
     return isNamed ? [{ code: 'dns-forwarder-off', server: dnsProxyAddress }] : []
   }
 }

@@ -89,6 +89,7 @@ for (const [name, files, archive] of [
     execFileSync('dpkg-deb', ['--raw-extract', output.trim(), root])
     const read = (path: string) => readFileSync(join(root, path), 'utf8')
     t.is(read('usr/share/doc/midonet/notices/etcd-server'), `From ${archive} forky\n`)
+    t.regex(read('etc/apparmor.d/abstractions/frr.d/midonet'), /midonet\/bgp/)
     // objdump reads the symbols themselves, whereas the build reads the table of versions.
     const programs = filesBelow(root).filter((path) => /^usr\/lib\/.*(\/etcd|[/.]node)$/.test(path))
     const symbols = execFileSync('objdump', ['-T', ...programs], { cwd: root, maxBuffer: 2 ** 26 })

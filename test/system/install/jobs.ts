@@ -15,6 +15,7 @@ export const jobs: readonly Job[] = [
     shards: ['install'],
     needs: ['plugin', 'signing-packages'],
   },
+  { files: ['system/install/ubuntu'], shards: ['install'] },
   { files: ['system/install/package'], shards: ['install'], isOnline: true },
   { files: ['system/install/bare'], match: ['Debian bookworm*'], shards: ['install'], needs },
   { files: ['system/install/bare'], shards: ['optional'], needs },
