@@ -35,8 +35,10 @@ import {
   checksumFlags,
   context,
   count,
+  gsoByFragments,
   helper,
   packetHost,
+  sctpHeaderLength,
   shot,
   skb,
   stack,
@@ -668,7 +670,7 @@ function emitTunnel6(a: Assembler): void {
 /**
  * Emits `checkLength`. No earlier action may have moved the headers.
  *
- *   r2 = is GSO ? headers + gso_size : skb.len
+ *   r2 = is GSO ? headers + (gso_size, or the mean payload of SCTP's segments) : skb.len
  *   if (the frame contains a VLAN tag) r2 -= 4
  *   if (r2 <= action.length) goto advance
  *   goto action[1] != 0 ? userspace : drop
@@ -683,6 +685,7 @@ function emitCheckLength(a: Assembler): void {
   a.load(u32, r2, fp, headers.l3)
   a.op('add', r2, 40)
   a.label('lengthTransport')
+  a.when(r1, 'eq', gsoByFragments, 'lengthSctp')
   a.store(u64, fp, stack.block, r2)
   a.load(u32, r1, fp, headers.proto)
   a.when(r1, 'eq', 17, 'lengthUdp')
@@ -703,6 +706,18 @@ function emitCheckLength(a: Assembler): void {
   a.load(u64, r1, fp, stack.block)
   a.op('add', r2, r1)
   a.load(u32, r1, skb, context.gsoSize)
+  a.op('add', r2, r1)
+  a.jump('lengthUntagged')
+  // A program cannot see the sizes of the segments. If their mean is too large, one of them is.
+  a.label('lengthSctp')
+  a.op('add', r2, sctpHeaderLength)
+  a.load(u32, r3, skb, context.gsoSegments)
+  a.when(r3, 'eq', 0, 'lengthOfFrame')
+  a.load(u32, r1, skb, context.len)
+  a.op('sub', r1, r2)
+  a.op('add', r1, r3)
+  a.op('sub', r1, 1)
+  a.op('div', r1, r3)
   a.op('add', r2, r1)
   a.jump('lengthUntagged')
   a.label('lengthOfFrame')

@@ -443,11 +443,15 @@ function info(fd: number, size: number, prepare?: (attr: Attributes) => void): A
   return attr
 }
 
-/** Runs a program on a frame `repeat` times. Returns its result, the output frame and the mean run time. */
+/**
+ * Runs a program on a frame `repeat` times, optionally with the start of a struct __sk_buff. Returns its result, the
+ * output frame and the mean run time.
+ */
 export function testRun(
   fd: number,
   frame: Uint8Array,
   repeat = 1,
+  context?: Uint8Array,
 ): { readonly result: number; readonly frame: Uint8Array; readonly ns: number } {
   const attr = beginCall()
   const input = attr.buffer
@@ -455,6 +459,10 @@ export function testRun(
   attr.bytes.set(frame, input)
   attr.u32(0, fd).u32(8, frame.length).u32(12, 32_768)
   attr.pointer(16, attr.address(input)).pointer(24, attr.address(output)).u32(32, repeat)
+  if (context !== undefined) {
+    attr.bytes.set(context, input + frame.length)
+    attr.u32(40, context.length).pointer(48, attr.address(input + frame.length))
+  }
   const result = attr.call(command.testRun, 80)
   if (result < 0) throw bpfError('running a program', result)
   const size = attr.view.getUint32(12, true)

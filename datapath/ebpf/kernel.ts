@@ -24,9 +24,15 @@ export const context = {
   copies: [56, 60, 64],
   data: 76,
   dataEnd: 80,
-  /** The payload size of each segment of a GSO packet, or 0 for other packets. */
+  gsoSegments: 164,
+  /** The payload size of each segment of a GSO packet, `gsoByFragments`, or 0 for other packets. */
   gsoSize: 176,
 } as const
+
+/** GSO_BY_FRAGS (linux/skbuff.h): the segments differ in size. Only SCTP uses it. */
+export const gsoByFragments = 0xffff
+/** The length of SCTP's common header, which each segment repeats. */
+export const sctpHeaderLength = 12
 
 /** Helper numbers from enum bpf_func_id (linux/bpf.h). */
 export const helper = {

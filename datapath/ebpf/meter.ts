@@ -10,7 +10,7 @@ import { protoTcp } from '../../packet/extract.ts'
 import type { MeterRate, MeterState } from '../datapath.ts'
 import { type Assembler, fp, r0, r1, r2, r3, r4, r5, u8, u32, u64 } from './assembler.ts'
 import type { BpfMap } from './bpf.ts'
-import { action, context, helper, skb, stack } from './kernel.ts'
+import { action, context, gsoByFragments, helper, sctpHeaderLength, skb, stack } from './kernel.ts'
 import { meter, meterShift, slotPayload } from './layout.ts'
 
 /** The stack offset of the number of bytes to charge. */
@@ -62,6 +62,8 @@ function emitFrameBytes(a: Assembler): void {
   a.store(u32, fp, sizeAt, r1)
   a.load(u32, r1, skb, context.gsoSize)
   a.when(r1, 'eq', 0, 'meterSized')
+  a.mov(r2, sctpHeaderLength)
+  a.when(r1, 'eq', gsoByFragments, 'meterHeaders')
   a.mov(r2, 8)
   a.load(u32, r1, fp, proto)
   a.when(r1, 'ne', protoTcp, 'meterHeaders')
@@ -80,12 +82,17 @@ function emitFrameBytes(a: Assembler): void {
   a.op('add', r2, r1)
   a.load(u32, r3, fp, sizeAt)
   a.when(r3, 'le', r2, 'meterSized')
-  // The number of segments after the first is (payload - 1) / gso_size.
+  // The number of segments after the first is (payload - 1) / gso_size, unless their sizes differ.
   a.mov(r1, r3)
   a.op('sub', r1, r2)
   a.op('sub', r1, 1)
   a.load(u32, r4, skb, context.gsoSize)
   a.op('div', r1, r4)
+  a.when(r4, 'ne', gsoByFragments, 'meterSegments')
+  a.load(u32, r1, skb, context.gsoSegments)
+  a.when(r1, 'eq', 0, 'meterSized')
+  a.op('sub', r1, 1)
+  a.label('meterSegments')
   a.op('mul', r1, r2)
   a.op('add', r1, r3)
   a.store(u32, fp, sizeAt, r1)

@@ -5,10 +5,13 @@ import { DatapathError } from '../../../datapath/datapath.ts'
 import { Assembler, r0, r3 } from '../../../datapath/ebpf/assembler.ts'
 import { loadProgram, testRun } from '../../../datapath/ebpf/bpf.ts'
 import { FlowStore } from '../../../datapath/ebpf/flow-store.ts'
-import { masksMax, table } from '../../../datapath/ebpf/layout.ts'
+import { context, gsoByFragments } from '../../../datapath/ebpf/kernel.ts'
+import { masksMax, meter, table } from '../../../datapath/ebpf/layout.ts'
 import { Programs, raiseMemoryLimit } from '../../../datapath/ebpf/load.ts'
 import { createMaps } from '../../../datapath/ebpf/maps.ts'
+import { MeterTable } from '../../../datapath/ebpf/meter.ts'
 import { createKey } from '../../../packet/flow-key.ts'
+import { parseActions } from '../../../packet/text.ts'
 import { exact } from '../../datapath/net.ts'
 import { stayOnOneCpu } from '../../lab/datapath/cpu-affinity.ts'
 import { enterFreshNetwork } from '../../lab/datapath/tap-port.ts'
@@ -93,4 +96,36 @@ test('all programs load with a margin and forward, also without BTF', (t) => {
   const flows = new FlowStore(maps, () => performance.now())
   flows.install(exact(hello, loopback), [{ kind: 'output', port: loopback }], () => undefined)
   for (const { port } of [typed, untyped]) t.is(testRun(port.fd, hello).result, redirected)
+})
+
+test('the segments of an SCTP packet count, and not the marker in its gso_size', (t) => {
+  const maps = createMaps({ connections: 1024 })
+  const program = new Programs('test', maps).port.fd
+  const flows = new FlowStore(maps, () => performance.now())
+  const [headers, payload, segments] = [14 + 20 + 12, 1000, 3]
+  const frame = new Uint8Array(headers + segments * payload)
+  frame.set(fromHex(captures.udpHello).subarray(0, 38))
+  frame[23] = 132
+  new DataView(frame.buffer).setUint16(16, frame.length - 14)
+  const offload = new Uint32Array(context.gsoSize / 4 + 1)
+  offload[context.gsoSegments / 4] = segments
+  offload[context.gsoSize / 4] = gsoByFragments
+  const run = (actions: string) => {
+    const flow = flows.install(exact(frame, loopback), parseActions(actions), () => undefined)
+    const { result } = testRun(program, frame, 1, new Uint8Array(offload.buffer))
+    flows.remove(flow)
+    return result
+  }
+  const within = (size: number) => run(`check_pkt_len(size=${size},gt(drop),le(${loopback}))`)
+  t.deepEqual([within(headers + payload), within(headers + payload - 1)], [redirected, dropped])
+
+  // A byte costs a second at this rate, and the bucket then has no room for a second packet.
+  const meters = new MeterTable(maps.byName.meters)
+  meters.set(1, { kbps: 0.008, burstKb: 0.008 })
+  const before = process.hrtime.bigint()
+  t.is(run(`meter(1),${loopback}`), redirected)
+  maps.byName.meters.keyWords[0] = 1
+  t.true(maps.byName.meters.lookup())
+  const costNs = maps.byName.meters.valueView.getBigUint64(meter.emptyAt, true) - before
+  t.is(Number(costNs / 1_000_000_000n), segments * (headers + payload))
 })
