@@ -68,7 +68,7 @@ export async function createGeneration(host: ClusterDependencies, origin: Origin
     const bootstrap = { generation, keepsData: origin.data !== undefined }
     const members = [{ host: hostId, address }]
     await etcd.ensure({ hostId, data, address, listen: loopback, members, bootstrap })
-    const { id } = await waitForLeader(host, admins, loopback)
+    const { id } = await waitForLeader(host, admins, loopback, bootstrap)
     const { client } = admins.at(loopback)
     if (backup !== undefined) await importToEtcd(client, backup.topology)
     const records = await readRecords(client)
@@ -164,11 +164,19 @@ export async function waitForLeader(
   host: Lifetime & { readonly etcd: Pick<ClusterDependencies['etcd'], 'isRunning' | 'failure'> },
   admins: Pick<EtcdAdmins, 'statusAt'>,
   address: string,
+  { keepsData = false } = {},
 ): Promise<EtcdStatus> {
+  // After a crash that has left the database ahead of the log, --force-new-cluster of etcd 3.5.30 fails every time.
+  const otherSource = keepsData
+    ? ". This host's data is unchanged, but may be damaged; run the command on another voter, or restore a backup: " +
+      'midonet cluster restore FILE'
+    : ''
   const led = await poll(host, { everyMs: 50, withinMs: startMs }, async () => {
     const status = await admins.statusAt(address)
     if (status?.leader !== undefined) return status
-    return host.etcd.isRunning ? undefined : refuse(`etcd did not start: ${host.etcd.failure}`)
+    return host.etcd.isRunning
+      ? undefined
+      : refuse(`etcd did not start: ${host.etcd.failure}${otherSource}`)
   })
   if (led !== undefined) return led
   const remedy = 'check the load of the CPUs and the disk, and repeat the command'

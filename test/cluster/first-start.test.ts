@@ -43,3 +43,11 @@ test.serial(
     })
   },
 )
+
+test("if etcd rejects a copy of this host's data, the error points to a backup", async (t) => {
+  const host = { clock: realClock, etcd: { isRunning: false, failure: 'panic' } }
+  const admins = { statusAt: async () => undefined }
+  await t.throwsAsync(waitForLeader(host, admins, 'host', { keepsData: true }), {
+    message: /^etcd did not start: panic.*unchanged.*midonet cluster restore FILE$/,
+  })
+})
