@@ -34,7 +34,7 @@ test('midonet run passes harmless options, their values and the words of the job
   const passed = `-it --rm -e A=1 -w /src -u1000 node, --privileged=false -d=false --restart=no node,
     -e --privileged node, --entrypoint --net=host node, -ie -P node, node --privileged -v /:/host, -- node -d,
     --cap-drop ALL --cap-add chown --security-opt no-new-privileges --runtime runsc --gpus all node,
-    --ipc private --dns-search corp.test -l team=midonet.job -h box node,
+    --ipc private --dns-search corp.test -l team=midonet.job -h box node, --umask 027 node,
     -p 127.0.0.1:80:80 -p [::1]::53/udp -p127.0.0.1:80-82:90-92/tcp node`
   for (const line of passed.split(/,\s+/)) t.notThrows(() => check(line), line)
 })

@@ -27,7 +27,7 @@ const valued = wordsOf(`
   ipc isolation kernel-memory label label-file link link-local-ip log-driver log-opt mac-address memory
   memory-reservation memory-swap memory-swappiness mount name net net-alias network network-alias oom-score-adj pid
   pids-limit platform publish pull restart runtime security-opt shm-size stop-signal stop-timeout storage-opt sysctl
-  tmpfs ulimit user userns uts volume volume-driver volumes-from workdir`)
+  tmpfs ulimit umask user userns uts volume volume-driver volumes-from workdir`)
 
 const shortNames: Readonly<Record<string, string>> = {
   a: 'attach',
