@@ -11,7 +11,13 @@ import type { DockerContainer } from '../engine/docker.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import type { Examiner } from './examine.ts'
 import type { Inspections } from './inspections.ts'
-import { type Container, isOfOldCompose, labelsOf, passingCompose } from './record.ts'
+import {
+  type Container,
+  hasComposeAliases,
+  isOfOldCompose,
+  labelsOf,
+  passingCompose,
+} from './record.ts'
 import type { ContainerRecords } from './records.ts'
 import { isEmpty, lostOptions } from './remembered.ts'
 
@@ -86,17 +92,18 @@ function findUnreadLabel(records: ContainerRecords, record: Container): Problem 
 }
 
 /**
- * Compose gives a container its service as an alias. Without lost options, only the project's own networks count,
- * because the user may have connected others.
+ * Compose usually gives a container its service as an alias. Without lost options, only the project's own networks
+ * count, because the user may have connected others.
  */
 function findLostAliases({ store, records }: ChecksDependencies, running: Running): Problem[] {
   const { record, endpoints } = running
   const { name: container, service, compose } = record
   if (service === undefined || compose?.isOneOff !== false) return []
-  return record.networks.flatMap(({ name: network, endpoint, names, options }): Problem[] => {
+  return record.networks.flatMap((attachment): Problem[] => {
+    const { name: network, endpoint, options } = attachment
     const isAttached =
       endpoints.some(({ id }) => id === endpoint) && store.get('endpoint', endpoint)
-    if (!isAttached || options === undefined || names.includes(service.name)) return []
+    if (!isAttached || options === undefined || hasComposeAliases(record, attachment)) return []
     const hasLostOptions = !isEmpty(lostOptions(records.rememberedOf(record, network), options))
     return hasLostOptions || network.startsWith(`${service.project}_`)
       ? [{ code: 'service-name-lost', container, network, service: service.name }]

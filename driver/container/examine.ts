@@ -8,6 +8,7 @@ import { errorMessage } from '../../values/error.ts'
 import type { DriverState } from '../context.ts'
 import type { DockerMirror } from '../engine/mirror.ts'
 import { type NetworkReference, NetworkSummaries } from '../engine/network-summaries.ts'
+import { interfaceNameKey } from '../model/options/docker-option.ts'
 import type { DockerDirectory } from './directory.ts'
 import type { Examined, ImageFailure, Labelled } from './examined.ts'
 import { declaredBy, exposureOf, type Subject } from './exposure.ts'
@@ -56,6 +57,10 @@ export class Examiner {
     maxSize: limits.options,
     sizeCalculation: () => 1,
   })
+  readonly #interfaceNames = new LRUCache<string, string>({
+    maxSize: limits.options,
+    sizeCalculation: () => 1,
+  })
   /** The requests for the labels of images. An id is a digest, so they never change. */
   readonly #images = new LRUCache<string, Promise<Options | undefined>>({ max: limits.images })
   /** The number of pending requests that have exceeded `limits.waitMs`. Join then sends no further one. */
@@ -81,6 +86,13 @@ export class Examiner {
   /** Notes the options of a new endpoint, which Join does not repeat. */
   noteOptions(endpoint: string, options: Readonly<Record<string, unknown>>): void {
     this.#options.set(endpoint, protectionsOf(options))
+    const name = options[interfaceNameKey]
+    if (typeof name === 'string') this.#interfaceNames.set(endpoint, name)
+  }
+
+  /** Returns the name that the options of a new endpoint give its interface in the container. */
+  notedInterfaceName(endpoint: string): string | undefined {
+    return this.#interfaceNames.get(endpoint)
   }
 
   /** Returns the options of an endpoint that this agent has created, if it still knows them. */
@@ -188,10 +200,14 @@ export class Examiner {
     return result
   }
 
-  async #readImage({ image }: Container): Promise<{ labels: Options } | { failure: ImageFailure }> {
+  async #readImage({
+    image,
+    platform,
+  }: Container): Promise<{ labels: Options } | { failure: ImageFailure }> {
     const { docker, records } = this.#dependencies
-    const request = this.#images.get(image) ?? docker.client.imageLabels(image)
-    this.#images.set(image, request)
+    const key = JSON.stringify([image, platform])
+    const request = this.#images.get(key) ?? docker.client.imageLabels(image, platform)
+    this.#images.set(key, request)
     const gone = { reason: 'Docker no longer has that image', isTemporary: !records.isLoaded }
     const result = await this.waitFor(
       request.then(
@@ -199,7 +215,7 @@ export class Examiner {
         (error: unknown) => ({ failure: { reason: errorMessage(error), isTemporary: true } }),
       ),
     )
-    if (result === 'no response' || 'failure' in result) this.#images.delete(image)
+    if (result === 'no response' || 'failure' in result) this.#images.delete(key)
     return result === 'no response' ? { failure: lateImage } : result
   }
 

@@ -6,6 +6,7 @@ import { z } from 'zod'
 import { composeLabels } from '../../names/compose.ts'
 import { jobLabel, jobNetworkName, jobServiceLabel } from '../../names/job.ts'
 import type { DockerContainer, DockerNetwork } from '../engine/docker.ts'
+import { type ImagePlatform, platformOf } from '../engine/docker-image.ts'
 import { readRequest } from '../request.ts'
 import { isMidonetLabel } from './label-keys.ts'
 
@@ -35,6 +36,8 @@ export interface Attachment {
   readonly names: readonly string[]
   /** The options of the endpoint. They are undefined, like the aliases, until Docker has described the attachment. */
   readonly options: Options | undefined
+  /** Set if the container's name is also an alias. Compose adds that one even with `use_service_name_alias: false`. */
+  readonly hasOwnAlias?: true
   /** The aliases that `--link` gives other containers for this one alone, in lower case. */
   readonly links?: readonly Link[]
   /** The MAC address that the container's settings request. */
@@ -86,6 +89,7 @@ export interface Container {
   readonly name: string
   /** The id of the image, whose labels Docker merges into those of the container. */
   readonly image: string
+  readonly platform?: ImagePlatform
   /** The Unix time of its creation in milliseconds, or NaN. */
   readonly createdMs: number
   /** The Unix time of its last start in milliseconds. Absent if Docker has only listed the container. */
@@ -129,6 +133,16 @@ export function provenServiceOf({
   unproven,
 }: Pick<Container, 'service' | 'unproven'>): Service | undefined {
   return unproven === undefined ? service : undefined
+}
+
+/** Returns whether an attachment has the aliases of Compose. One that a user or a tool has connected lacks them. */
+export function hasComposeAliases(
+  { service, compose }: Container,
+  { names, hasOwnAlias }: Attachment,
+): boolean {
+  if (service === undefined || compose === undefined) return false
+  // A one-off container has only its own name, and does not declare the options of its service.
+  return names.includes(service.name) || (hasOwnAlias === true && !compose.isOneOff)
 }
 
 const text = z.string().nullish()
@@ -205,6 +219,7 @@ export function readContainer(id: string, description: unknown): Container {
       endpoint: settings?.EndpointID ?? '',
       names: [...new Set(names)].filter((alias) => alias !== ''),
       options: settings?.DriverOpts ?? {},
+      ...(settings?.Aliases?.includes(name) && { hasOwnAlias: true as const }),
       ...(links.length > 0 && { links }),
       ...(fixedMac && { fixedMac }),
       ...(gateways.length > 0 && { gateways }),
@@ -214,6 +229,7 @@ export function readContainer(id: string, description: unknown): Container {
     id,
     name,
     image: Image ?? '',
+    ...platformOf(description),
     createdMs: Date.parse(Created ?? ''),
     ...(State?.StartedAt && { startedMs: Date.parse(State.StartedAt) }),
     ...(HostConfig?.NetworkMode && { createdOn: HostConfig.NetworkMode }),
@@ -253,6 +269,7 @@ export function readListed(listed: DockerContainer): Container {
     id,
     name,
     image,
+    ...(listed.platform && { platform: listed.platform }),
     createdMs,
     ...(createdOn && { createdOn }),
     ...readLabels(name, image, labels, []),

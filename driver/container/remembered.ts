@@ -4,9 +4,8 @@
  * The copy of a Compose service is recognized by the hash of its configuration and by its name, which no image can set.
  */
 import { containerOptionNames, policyOptionNames } from '../../names/option-names.ts'
-import { contains } from '../../values/lookup.ts'
 import { isDerivedMac } from '../model/endpoint/mac.ts'
-import type { Attachment, Container, Options } from './record.ts'
+import { type Attachment, type Container, hasComposeAliases, type Options } from './record.ts'
 
 /** The number of a container's names that are kept. An updater may rename it before it creates the copy. */
 const namesMax = 4
@@ -68,14 +67,16 @@ export function isOriginalOf({ name, compose }: Container, declared: Declared): 
  * original. Returns undefined if there is nothing to remember.
  */
 export function remember(
-  { name, service, compose }: Container,
-  { name: network, names, options: given = {}, fixedMac }: Attachment,
+  container: Container,
+  attachment: Attachment,
   before: Remembered | undefined,
   original: Declared | undefined,
 ): Remembered | undefined {
+  const { name, compose } = container
+  const { name: network, options: given = {}, fixedMac } = attachment
   const own = protectionsOf(given)
-  // A container that the user has connected lacks the service's alias.
-  const isDeclared = compose !== undefined && contains(names, service?.name) && !isEmpty(own)
+  const isDeclared =
+    compose !== undefined && hasComposeAliases(container, attachment) && !isEmpty(own)
   const first = original ?? (isDeclared ? { ...compose, names: [], options: own } : undefined)
   const found = before === undefined ? first : before.declared
   const declared = found && {

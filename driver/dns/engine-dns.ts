@@ -45,7 +45,7 @@ export interface GivenServers {
 /** Returns whether a version of Docker has the fix for CVE-2024-29018. */
 export function keepsQueriesInternal(version: string): boolean {
   const [major = 0, , patch = 0] = /^\d+\.\d+\.\d+/.exec(version)?.[0].split('.').map(Number) ?? []
-  return major >= 26 || (major === 25 && patch >= 4) || (major === 23 && patch >= 11)
+  return major >= 26 || (major === 25 && patch >= 5) || (major === 23 && patch >= 11)
 }
 
 /** The DNS settings of this host's Docker Engine and its containers. */

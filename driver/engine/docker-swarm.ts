@@ -90,7 +90,7 @@ export async function hasIngress(docker: Dockerode): Promise<boolean> {
   const ingress = (await docker.listNetworks()).find(({ Ingress }) => Ingress)
   const inspected = ingress && (await unlessGone(docker.getNetwork(ingress.Id).inspect()))
   // The endpoint has this key only after Join, in which the overlay driver opens its port.
-  return inspected?.Containers?.['ingress-sbox'] !== undefined
+  return inspected?.Containers?.[`${ingress?.Name}-sbox`] !== undefined
 }
 
 /** Returns Docker's response, or undefined if the object does not exist. */

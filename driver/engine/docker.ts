@@ -14,6 +14,7 @@ import { fieldsOf } from '../../values/fields.ts'
 import { within } from '../error.ts'
 import { clientOf } from './docker-connection.ts'
 import { type DockerEvents, subscribe } from './docker-events.ts'
+import { type ImagePlatform, platformOf, readImageLabels } from './docker-image.ts'
 import {
   type DockerEngine,
   type DockerService,
@@ -94,6 +95,7 @@ export interface DockerContainer {
   readonly labels: Readonly<Record<string, string>>
   /** The id of the image, whose labels Docker merges into `labels`. */
   readonly image: string
+  readonly platform?: ImagePlatform
   /** The Unix time of its creation in milliseconds, rounded down to a second. */
   readonly createdMs?: number
   /** The name or id of the network on which it was created. */
@@ -181,7 +183,7 @@ export interface DockerClient {
   /** Returns all containers, including the stopped ones. */
   allContainers(): Promise<readonly DockerContainer[]>
   /** Returns an image's labels, or undefined if Docker does not have the image. */
-  imageLabels(id: string): Promise<DockerContainer['labels'] | undefined>
+  imageLabels(id: string, platform?: ImagePlatform): Promise<DockerContainer['labels'] | undefined>
   /** Returns the container of an endpoint, also while it starts, or undefined if Docker lists none. */
   ownerOf(network: string, endpoint: string): Promise<EndpointOwner | undefined>
   /** Returns the output of `docker inspect`, or undefined if the container does not exist. */
@@ -256,11 +258,8 @@ export function openDocker(socketPath: string, timeoutMs: number = limits.timeou
     stopped: () => query('its containers', () => listStopped(docker)),
     start: (id) => query(`container ${id}`, () => startContainer(streams, id), limits.changeMs),
     allContainers: () => query('its containers', () => list({ all: true })),
-    imageLabels: (id) =>
-      query(`image ${id}`, async () => {
-        const image = await unlessGone(docker.getImage(id).inspect())
-        return image && (image.Config?.Labels ?? {})
-      }),
+    imageLabels: (id, platform) =>
+      query(`image ${id}`, () => readImageLabels(docker, id, platform)),
     ownerOf: (network, endpoint) =>
       query(`network ${network}`, () => readOwner(docker, network, endpoint)),
     describe: (id) => query(`container ${id}`, () => unlessGone(docker.getContainer(id).inspect())),
@@ -443,6 +442,7 @@ function describeContainer(container: Dockerode.ContainerInfo): DockerContainer 
     name: nameOf(Names ?? []) ?? Id.slice(0, 12),
     labels: Labels ?? {},
     image: ImageID,
+    ...platformOf(container),
     createdMs: Created * 1000,
     ...(HostConfig?.NetworkMode && { createdOn: HostConfig.NetworkMode }),
     ...(unjoined.length > 0 && { unjoined }),

@@ -11,12 +11,12 @@ import type { VipRoutes } from '../dns/vip-routes.ts'
 /** The state that each call of Docker receives. These methods are safe although Docker waits for the response. */
 export interface CallContext extends DriverContext {
   readonly identifier: Pick<Identifier, 'identify' | 'ownerOf'>
-  readonly examiner: Pick<Examiner, 'noteOptions'>
+  readonly examiner: Pick<Examiner, 'noteOptions' | 'notedInterfaceName'>
   /** Rejects a Swarm task that must not start. */
   readonly checkTask: (task: Examined) => Promise<void>
   readonly records: Pick<
     ContainerRecords,
-    'fixedMacs' | 'ofEndpoint' | 'isOfCompose' | 'originOf' | 'projects'
+    'fixedMacs' | 'ofEndpoint' | 'isOfCompose' | 'originOf' | 'projects' | 'release'
   >
   readonly engineDns: Pick<EngineDns, 'given' | 'serversOf' | 'prepareCheck' | 'checkInternal'>
   readonly nameSync: Pick<NameSync, 'prepareNames' | 'withdrawNames'>

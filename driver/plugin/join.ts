@@ -32,7 +32,7 @@ import {
 import { linkOf, peerOf } from '../model/endpoint/link-names.ts'
 import { hold } from '../model/endpoint/refilter.ts'
 import { gatewaysFor, siblingRoutes } from '../model/network/network.ts'
-import { interfacePrefixOf } from '../model/options/docker-option.ts'
+import { interfaceNameKey, interfacePrefixOf } from '../model/options/docker-option.ts'
 import { needsDnsProxy, startsWithProxy } from '../model/policy/dns.ts'
 import { checkOwnList } from '../model/policy/effective.ts'
 import { isHeld } from '../model/policy/hold.ts'
@@ -78,7 +78,8 @@ export async function joinCall(context: CallContext, body: unknown): Promise<obj
       await nameSync.prepareNames(network, owner.container, id)
     }
     const routes = proxyRoutes(context, { ...endpoint, sandbox }, network, owner)
-    const response: JoinRoutes = { ...joinResponse(context, endpoint, network, link), ...routes }
+    const names = { SrcName: peerOf(link), ...namesInside(context, id, network, owner) }
+    const response: JoinRoutes = { ...joinResponse(context, endpoint, network, names), ...routes }
     const toVips = context.vipRoutes.join({ ...endpoint, sandbox }, owner.container)
     if (toVips.length === 0) return response
     return { ...response, StaticRoutes: [...(response.StaticRoutes ?? []), ...toVips] }
@@ -259,18 +260,25 @@ function proxyRoutes(
   return { StaticRoutes: [{ Destination: hostCidr(dnsProxyAddress), RouteType: 0, NextHop: ipv4 }] }
 }
 
+/** The container's record has the requested name if an earlier agent has created the endpoint. */
+function namesInside(
+  { examiner }: CallContext,
+  id: string,
+  network: Network,
+  { container }: Owner | Unknown,
+): object {
+  const attachment = container?.networks.find(({ endpoint }) => endpoint === id)
+  const name = examiner.notedInterfaceName(id) ?? attachment?.options?.[interfaceNameKey]
+  return { DstPrefix: interfacePrefixOf(network), ...(name !== undefined && { DstName: name }) }
+}
+
 function joinResponse(
   { store }: DriverContext,
   endpoint: Endpoint,
   network: Network,
-  link: string,
+  names: object,
 ): object {
-  const response = {
-    InterfaceName: {
-      SrcName: peerOf(link),
-      DstPrefix: interfacePrefixOf(network),
-    },
-  }
+  const response = { InterfaceName: names }
   const gateways = gatewaysFor(network, endpoint)
   if (network.gatewayMode === 'virtual' && !network.internal)
     // Without a gateway, Docker would attach the container to its gateway bridge.

@@ -34,7 +34,7 @@ import {
 } from '../model/network/network.ts'
 import { checkSourceAddresses } from '../model/network/source-address.ts'
 import { takenByHost } from '../model/network/subnet.ts'
-import { checkEncrypted } from '../model/options/docker-option.ts'
+import { checkEncrypted, checkInterfaceName } from '../model/options/docker-option.ts'
 import {
   checkUserOptions,
   readDnsServers,
@@ -169,6 +169,7 @@ export async function deleteNetworkCall(context: DriverContext, body: unknown): 
 async function createEndpointCall(context: CallContext, body: unknown): Promise<object> {
   const request = readRequest('CreateEndpoint', requests.createEndpoint, body)
   const options = readEndpointOptions(request.Options)
+  checkInterfaceName(request.Options, context.records.release?.version)
   const given = request.Interface?.MacAddress || undefined
   const address6 = readAddress6(request.Interface?.AddressIPv6)
   const servers = readDnsServers(request.Options)

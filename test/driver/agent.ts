@@ -196,9 +196,10 @@ export function contextOn(store: Store, host: string, now = () => 0): MemoryCont
       identify: async () => ({ container: undefined, options: undefined, mayBeFiltered: false }),
       ownerOf: (_, network, examined) => ({ ...examined, network, options: {}, remembered: {} }),
     },
-    examiner: { noteOptions() {} },
+    examiner: { noteOptions() {}, notedInterfaceName: () => undefined },
     checkTask: async () => {},
     records: {
+      release: { version: '29.7.9', rootDir: '' },
       fixedMacs: new Set(),
       ofEndpoint: () => undefined,
       isOfCompose: () => undefined,

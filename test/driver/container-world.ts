@@ -73,6 +73,7 @@ export interface WorldSettings {
   readonly hasFiles?: boolean
   /** Whether Docker responds only after `respond`. */
   readonly isSilent?: boolean
+  readonly dockerVersion?: string
 }
 
 const sandboxOf = ({ id }: Created) => `/run/netns/${id}`
@@ -84,6 +85,8 @@ export class ContainerWorld {
   readonly links = new FakeSandboxLinks()
   /** The scripts that the agent has run in containers. */
   readonly scripts: string[] = []
+  /** The responses to Join. */
+  readonly joined: unknown[] = []
   readonly root: string
   readonly #settings: WorldSettings
   readonly #base: MemoryContext
@@ -111,6 +114,7 @@ export class ContainerWorld {
       for (const name of ['web', 'db']) draft.put('chain', { id: name, name })
     })
     if (settings.isSilent === true) world.fake.hang()
+    world.fake.version = settings.dockerVersion ?? world.fake.version
     world.#startDockerd()
     await world.startAgent()
     for (const [name, options] of Object.entries(settings.networks ?? { red: {} }))
@@ -284,7 +288,8 @@ export class ContainerWorld {
       this.#write('network/files/local-kv.db', this.#database)
       this.fake.owners.set(id, { container: this.#listed(created, false), network: networkName })
       await beforeJoin()
-      await this.#call('Join', { ...refBody(network, id), SandboxKey: sandboxOf(created) })
+      const body = { ...refBody(network, id), SandboxKey: sandboxOf(created) }
+      this.joined.push(await this.#call('Join', body))
     }
     if (this.#settings.foreign !== undefined) this.#announce('connect', created, networkName)
   }

@@ -11,6 +11,7 @@ import {
   portsBody,
   startAgent,
 } from './agent.ts'
+import { ContainerWorld } from './container-world.ts'
 import { forwarderOf } from './forwarder-of.ts'
 import { freePort } from './free-port.ts'
 
@@ -208,10 +209,29 @@ test('unsupported endpoint options are rejected', async (t) => {
     message: /did you mean org\.midonet\.security-groups/,
   })
   await t.throwsAsync(connect('com.docker.network.endpoint.ifname'), {
-    message: /container_iface_prefix/,
+    message: /upgrade to 29\.8 or later.*container_iface_prefix/,
   })
   await t.throwsAsync(connect('com.docker.network.driver.mtu'), {
     message: /docker network create/,
   })
   await t.notThrowsAsync(connect('com.docker.network.endpoint.sysctls'))
+})
+
+test('from Docker 29.8, an option names the interface, also after a restart of the agent', async (t) => {
+  const world = await ContainerWorld.start(t, { dockerVersion: '29.10.2' })
+  const namedAs = (name: string) => ({
+    networks: { red: { 'com.docker.network.endpoint.ifname': name } },
+  })
+  await world.run('web', namedAs('front0'))
+  await world.create('db', namedAs('back0'))
+  await world.start('db', () => world.startAgent())
+  await world.run('plain')
+  t.like(
+    world.joined,
+    ['front0', 'back0', undefined].map((DstName) => ({
+      InterfaceName: { DstName, DstPrefix: 'eth' },
+    })),
+  )
+  for (const [at, name] of ['', 'lo', '..', 'a/b', 'a b', 'eth%d', 'x'.repeat(16)].entries())
+    await t.throwsAsync(world.run(`bad${at}`, namedAs(name)), { message: /must be 1 to 15/ })
 })

@@ -315,3 +315,23 @@ test('a request does not format the open sockets as text', async (t) => {
   t.true(counts.opened > 0)
   t.is(counts.formatted, 0)
 })
+
+test('an ingress network with any name is set up once it has its sandbox', async (t) => {
+  const ingress = { Name: 'front', Id: 'i', Ingress: true, Containers: {} }
+  const path = await startDocker(t, ({ url = '' }, response) =>
+    response.end(JSON.stringify(url.startsWith('/networks/i') ? ingress : [ingress])),
+  )
+  t.false(await openDocker(path).hasIngress())
+  ingress.Containers = { 'front-sbox': {} }
+  t.true(await openDocker(path).hasIngress())
+})
+
+test("the labels of another platform are never taken for those of a container's image", async (t) => {
+  // Docker 28.0 ignores the requested platform.
+  const native = { Architecture: 'amd64', Config: { Labels: { a: 'b' } } }
+  const docker = openDocker(
+    await startDocker(t, (_, response) => response.end(JSON.stringify(native))),
+  )
+  t.deepEqual(await docker.imageLabels('i', { os: 'linux', architecture: 'amd64' }), { a: 'b' })
+  t.is(await docker.imageLabels('i', { os: 'linux', architecture: 'arm64' }), undefined)
+})

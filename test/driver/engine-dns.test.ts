@@ -7,8 +7,8 @@ import { keepsQueriesInternal } from '../../driver/dns/engine-dns.ts'
 import { readDaemonDns } from '../../driver/engine/daemon-dns.ts'
 
 test('only the known versions with the fix keep queries inside', (t) => {
-  const fixed = ['23.0.11', '25.0.4', '26.0.0', '28.5.2+dfsg1']
-  const others = ['20.10.24+dfsg1', '23.0.10', '24.0.9', '25.0.3', 'dev', '']
+  const fixed = ['23.0.11', '25.0.5', '26.0.0', '28.5.2+dfsg1']
+  const others = ['20.10.24+dfsg1', '23.0.10', '24.0.9', '25.0.4', 'dev', '']
   t.deepEqual([...others, ...fixed].filter(keepsQueriesInternal), fixed)
 })
 

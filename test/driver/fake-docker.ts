@@ -24,6 +24,7 @@ export class FakeDocker {
   isInstalled = true
   unreachable = false
   rootDir = '/var/lib/docker'
+  version = '28.0.0'
   engine: DockerEngine = { id: 'engine-1', swarm: 'none' }
   networks: readonly DockerNetwork[] = []
   /** The networks of other drivers. The default bridge has the id `other`. */
@@ -83,7 +84,8 @@ export class FakeDocker {
     engine: () => this.#respond('engine', () => this.engine),
     hasAuthorization: () => this.#respond('authorization', () => false),
     hasIngress: () => this.#respond('ingress', () => true),
-    release: () => this.#respond('release', () => ({ version: '28.0.0', rootDir: this.rootDir })),
+    release: () =>
+      this.#respond('release', () => ({ version: this.version, rootDir: this.rootDir })),
     containers: () => this.#respond('containers', () => [...this.containers]),
     stopped: () =>
       this.#respond('stopped', () =>

@@ -156,3 +156,13 @@ test('an endpoint that version 0.2.0 has closed is opened when Docker lists its 
   await world.respond()
   t.deepEqual([world.filtersOf('plain'), await world.codes()], [undefined, []])
 })
+
+test('the copy of a service without its alias gets the options of its Compose file', async (t) => {
+  const world = await ContainerWorld.start(t)
+  const labels = composeLabels('shop', 'web')
+  await world.run('web-1', { labels, aliases: ['web-1'], networks: { red: { egress: 'db' } } })
+  await world.clock.advance(2_000)
+  await world.remove('web-1')
+  await world.run('web-1', { labels })
+  t.deepEqual(world.filtersOf('web-1'), { egress: ['db'] })
+})

@@ -148,12 +148,6 @@ export function checkDockerEndpointOptions(
 ): void {
   for (const key of Object.keys(given)) {
     if (known.includes(key)) continue
-    if (key === `${docker}endpoint.ifname`)
-      throw new DriverError(
-        'INVALID_OPTION',
-        `midonet: option ${key}: only Docker's built-in drivers can name an interface; the network ` +
-          `option ${dockerKeys.prefix} sets the prefix of the name`,
-      )
     if (Object.hasOwn(checks, key))
       throw new DriverError(
         'INVALID_OPTION',
@@ -161,6 +155,28 @@ export function checkDockerEndpointOptions(
       )
     if (!key.startsWith(docker)) throw unknownOption(key, known)
   }
+}
+
+/** The endpoint option that names the container's interface, which Compose calls `interface_name`. */
+export const interfaceNameKey = `${docker}endpoint.ifname`
+
+/** Checks the name that an endpoint's options give its interface. `version` is that of Docker. @throws DriverError */
+export function checkInterfaceName(
+  given: Readonly<Record<string, unknown>>,
+  version: string | undefined,
+): void {
+  const name = given[interfaceNameKey]
+  if (name === undefined) return
+  const refuse = (problem: string) =>
+    new DriverError('INVALID_OPTION', `midonet: option ${interfaceNameKey}: ${problem}`)
+  // An older Docker would ignore the name in the response to Join.
+  if (version?.localeCompare('29.8', 'en', { numeric: true }) === -1)
+    throw refuse(
+      `Docker ${version} lets only its built-in drivers name an interface; upgrade to 29.8 or later, ` +
+        `or set the prefix of the name with the network option ${dockerKeys.prefix}`,
+    )
+  if (typeof name !== 'string' || !/^(?!\.\.?$|lo$)[\w.@+-]{1,15}$/.test(name))
+    throw refuse('must be 1 to 15 letters, digits or characters of _ . @ + -, and not lo')
 }
 
 /** Returns the error for an unknown option. It suggests a known option whose last part is similar. */

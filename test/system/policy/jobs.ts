@@ -75,6 +75,7 @@ export const jobs: readonly Job[] = [
     needs: ['client-packages', 'conda-clients'],
   },
   { ...closed, shards: ['optional'], ...against('docker', 'sid') },
+  { files: ['system/policy/image-platform'], shards: ['versions'], ...against('docker', 'sid') },
   { ...names, shards: ['faults'] },
   { ...paths, shards: ['faults'] },
   { ...paths, shards: ['optional'], ...against('docker', 'sid') },

@@ -57,4 +57,9 @@ scenario('a service that has lost its alias is a problem', async (t) => {
   await eventually(t, codes, ['service-name-lost'])
   await reconnect('app', '--alias', 'web')
   await eventually(t, codes, [])
+  await reconnect('app')
+  await eventually(t, codes, ['service-name-lost'])
+  // With `use_service_name_alias: false`, Compose gives only this alias.
+  await reconnect('app', '--alias', 'app')
+  await eventually(t, codes, [])
 })
