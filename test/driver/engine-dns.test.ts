@@ -7,8 +7,8 @@ import { keepsQueriesInternal } from '../../driver/dns/engine-dns.ts'
 import { readDaemonDns } from '../../driver/engine/daemon-dns.ts'
 
 test('only the known versions with the fix keep queries inside', (t) => {
-  const fixed = ['23.0.11', '25.0.4', '26.0.0', '28.5.2+dfsg1']
-  const others = ['20.10.24+dfsg1', '23.0.10', '24.0.9', '25.0.3', 'dev', '']
+  const fixed = ['23.0.11', '25.0.5', '26.0.0', '28.5.2+dfsg1']
+  const others = ['20.10.24+dfsg1', '23.0.10', '24.0.9', '25.0.4', 'dev', '']
   t.deepEqual([...others, ...fixed].filter(keepsQueriesInternal), fixed)
 })
 
@@ -28,6 +28,12 @@ test('the settings of dockerd come from its flags and its file', (t) => {
   t.false(read().isInForce)
   t.not(read().instance, instance)
   t.not(read().startedMs, startedMs)
+  // The snap has replaced a dockerd that was killed.
+  writeFileSync(join(dir, 'docker.pid'), '8')
+  utimesSync(join(dir, 'docker.pid'), 1, 1)
+  mkdirSync(join(dir, 'snap.docker'))
+  writeFileSync(join(dir, 'snap.docker/docker.pid'), '7')
+  t.like(read(), settings)
   writeFileSync(file, '{"dns": [')
   t.like(read(), { isInForce: false, failure: { file } })
 })
