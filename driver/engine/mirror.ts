@@ -99,6 +99,8 @@ export class DockerMirror {
   #mayAllHaveChanged = true
   /** The networks that the next listing must inspect even if Docker's list omits them. */
   readonly #expected = new Set<string>()
+  /** The number of events so far, and of those that the listing of containers follows. */
+  readonly #eventCounts = { received: 0, listed: 0 }
   /** A listing that begins before this time may still lack the last change. */
   #reliableFromMs = 0
   /** The callers that wait for the name of a local object, each with the time from which to list networks for it. */
@@ -238,11 +240,13 @@ export class DockerMirror {
   }
 
   /**
-   * Updates the networks and their names. Callers share a listing, which inspects only the networks that events have
-   * named. Resolves after at most `waitMs`, and never rejects.
+   * Updates the networks and their names, and the containers if an event is newer than their listing. Callers share a
+   * listing, which inspects only the networks that events have named. Resolves within `waitMs`, and never rejects.
    */
-  refresh(waitMs: number = limits.commandMs): Promise<void> {
-    return orAfter(waitMs, this.#networksLoop.run(), undefined, this.#scope.clock)
+  async refresh(waitMs: number = limits.commandMs): Promise<void> {
+    const isBehind = this.#eventCounts.listed < this.#eventCounts.received
+    const listings = Promise.all([this.#networksLoop.run(), isBehind && this.#containersLoop.run()])
+    await orAfter(waitMs, listings, undefined, this.#scope.clock)
   }
 
   /** Lists the running containers now. @throws DockerError, also if Docker does not respond in time */
@@ -334,6 +338,7 @@ export class DockerMirror {
   #follow(event: DockerEvent): void {
     const { type, id } = event
     if (type === 'service' || type === 'node') return
+    this.#eventCounts.received++
     const isUrgent = this.#concerns.isUrgent(event)
     this.#containersLoop.within(isUrgent ? limits.eventMs : limits.confirmMs)
     // The listing for an earlier event may be about to begin.
@@ -368,7 +373,9 @@ export class DockerMirror {
 
   async #listContainers(): Promise<number> {
     const isEarly = this.#scope.clock.now() < this.#reliableFromMs
+    const { received } = this.#eventCounts
     const containers = this.isExpected() ? await this.client.containers() : undefined
+    this.#eventCounts.listed = received
     this.#unresponsive.set([])
     if (containers === undefined) return idle
     this.#containers = containers
@@ -418,7 +425,7 @@ export class DockerMirror {
     const nowMs = this.#scope.clock.now()
     const firstMs = Math.min(...[...this.#awaited].map(({ fromMs }) => fromMs))
     if (firstMs > nowMs) return firstMs - nowMs
-    await this.refresh()
+    await orAfter(limits.commandMs, this.#networksLoop.run(), undefined, this.#scope.clock)
     return limits.nameMs
   }
 

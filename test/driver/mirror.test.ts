@@ -160,3 +160,17 @@ test('a listing that overtakes the pause that caused it is repeated', async (t) 
   await clock.advance(1_000)
   t.is(docker.containers?.[0]?.unready, 'paused')
 })
+
+test('a command sees a container whose listing is still due, and otherwise causes none', async (t) => {
+  const { docker, fake, clock, list } = await start(t)
+  await list()
+  await clock.advance(5_000)
+  const refresh = () => Promise.all([docker.refresh(), clock.advance(10)])
+  const before = fake.count('containers')
+  await refresh()
+  t.is(fake.count('containers'), before)
+  fake.containers = [dockerContainer(container, 'shop', { endpoint, network })]
+  fake.emit({ type: 'container', action: 'start', id: container, attributes: {} })
+  await refresh()
+  t.is(docker.containers?.[0]?.name, 'shop')
+})
